@@ -103,6 +103,9 @@ func (s *ShardMachine) Snapshot(dst []byte) ([]byte, error) {
 // Durable implements replog.DurableMachine.
 func (s *ShardMachine) Durable() uint64 { return s.store.Durable(s.shard) }
 
+// StateBytes implements replog.DurableMachine.
+func (s *ShardMachine) StateBytes() int64 { return s.store.StateBytes(s.shard) }
+
 // Persist implements replog.DurableMachine.
 func (s *ShardMachine) Persist(done func()) {
 	go func() { // exits when the sync completes

@@ -61,6 +61,7 @@ func (g *Group) apply(es []*raftpb.Entry) bool {
 // compaction.
 func (g *Group) countAppliedBytes(bytes int) {
 	g.snap.bytes += bytes
+	g.appliedSinceCheck += bytes
 	g.host.totalTailBytes.Add(int64(bytes))
 	g.store.unwritten += bytes
 	g.store.uncompactedBytes += bytes
@@ -171,6 +172,7 @@ type snapshotter struct {
 	reapplyFrom uint64 // first entry to reapply after restoring the last snapshot; 0 if none
 	size        int    // size of the last snapshot in bytes
 	bytes       int    // bytes applied since the last snapshot
+	discarded   int64  // bytes of entries discarded since the last snapshot
 	due         bool   // forces a snapshot, however few bytes were applied
 	// persisting is true while a DurableMachine.Persist call is in progress.
 	persisting bool
@@ -269,6 +271,13 @@ func (g *Group) compact() {
 	if g.snap.early && len(g.conf().nodes) > 1 && g.store.uncompactedBytes < g.host.opt.SnapshotBytes {
 		return // keep the log, or a slightly lagging follower would need a full state transfer
 	}
+	if base := g.compactionLimit(); base > g.store.base.Index && g.store.worthCompacting(base) {
+		g.discardUpTo(base)
+	}
+}
+
+// compactionLimit returns the highest index up to which entries may be discarded.
+func (g *Group) compactionLimit() uint64 {
 	base := min(g.snap.index, g.raft.BasicStatus().Applied, g.store.durable)
 	if f := g.machine.Floor(); f > 0 {
 		base = min(base, f-1)
@@ -280,9 +289,12 @@ func (g *Group) compact() {
 			base = min(base, redo-1)
 		}
 	}
-	if base <= g.store.base.Index || !g.store.worthCompacting(base) {
-		return
-	}
+	return base
+}
+
+// discardUpTo makes base the log's compaction point.
+func (g *Group) discardUpTo(base uint64) {
+	g.snap.discarded += g.bytesUpTo(base)
 	if err := g.store.compact(base); err != nil {
 		g.fail(fmt.Errorf("replog: Raft group %d: failed to compact the log up to entry %d: %w", g.id, base, err))
 		return
@@ -306,7 +318,14 @@ func (g *Group) takeSnapshot() bool {
 		}
 		return true
 	}
-	env := snapshotEnvelope{applied: index, conf: g.store.conf}
+	env, data, ok := g.encodeSnapshot(index)
+	return ok && g.writeSnapshot(&env, data, w)
+}
+
+// encodeSnapshot returns a snapshot at index, and its encoding. It returns false if the group has
+// failed.
+func (g *Group) encodeSnapshot(index uint64) (env snapshotEnvelope, data []byte, ok bool) {
+	env = snapshotEnvelope{applied: index, conf: g.store.conf}
 	if redo := g.reapplyFrom(); redo <= index {
 		env.reapplyFrom = redo
 	}
@@ -317,10 +336,16 @@ func (g *Group) takeSnapshot() bool {
 	}
 	if err != nil {
 		g.fail(fmt.Errorf("replog: Raft group %d: failed to take a snapshot: %w", g.id, err))
-		return false
+		return env, nil, false
 	}
-	g.recordSnapshot(&env, len(data)-head)
-	return g.check(g.host.opt.Log.Append(&wal.GroupUpdate{Group: g.id, Snapshot: &wal.Snapshot{Index: index, Data: data}}, w))
+	env.data = data[head:]
+	return env, data, true
+}
+
+// writeSnapshot appends the result of encodeSnapshot to the WAL. w may be nil.
+func (g *Group) writeSnapshot(env *snapshotEnvelope, data []byte, w wal.SyncWaiter) bool {
+	g.recordSnapshot(env, len(env.data))
+	return g.check(g.host.opt.Log.Append(&wal.GroupUpdate{Group: g.id, Snapshot: &wal.Snapshot{Index: env.applied, Data: data}}, w))
 }
 
 // reapplyFrom returns the index from which Raft must reapply the log after a restart, or 0 if

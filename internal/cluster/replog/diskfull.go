@@ -137,7 +137,7 @@ func (g *Group) AllowCatchUp(index uint64) { g.catchUpTo.Store(index) }
 // LogSize is the approximate size of a replica's log on disk.
 type LogSize struct {
 	LastIndex  uint64 `json:"last_index"`
-	Bytes      int64  `json:"bytes"`
+	Bytes      int64  `json:"bytes"`       // includes the state of a DurableMachine
 	BytesAfter int64  `json:"bytes_after"` // size of the entries after MeasureLog's index
 }
 
@@ -149,5 +149,9 @@ func (g *Group) MeasureLog(after uint64) LogSize {
 	if err != nil {
 		return LogSize{}
 	}
-	return LogSize{LastIndex: info.Last, Bytes: log.Size(g.id, info.Base.Index+1), BytesAfter: log.Size(g.id, max(after, info.Base.Index)+1)}
+	size := LogSize{LastIndex: info.Last, Bytes: log.Size(g.id, info.Base.Index+1), BytesAfter: log.Size(g.id, max(after, info.Base.Index)+1)}
+	if m, ok := g.machine.(DurableMachine); ok {
+		size.Bytes += m.StateBytes()
+	}
+	return size
 }

@@ -86,6 +86,9 @@ type DurableMachine interface {
 	// must never decrease.
 	Durable() uint64
 
+	// StateBytes estimates the size of the stream from Export. It must not block. Like Durable, it
+	// may be called from any goroutine.
+	StateBytes() int64
 	// Persist starts writing all state applied so far to disk. It calls the done callback, from any
 	// goroutine, once the index returned by Durable includes that state. If the disk fails, the
 	// callback is never called.

@@ -17,7 +17,9 @@ type stored struct {
 	waits  func()
 }
 
-func (s *stored) Durable() uint64 { return s.durable }
+func (s *stored) Durable() uint64   { return s.durable }
+func (s *stored) StateBytes() int64 { return 0 }
+
 func (s *stored) Persist(done func()) {
 	s.asked++
 	if s.waits = done; s.prompt {

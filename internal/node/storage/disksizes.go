@@ -21,7 +21,9 @@ func chooseDiskSizes(total int64) diskSizes {
 		total = int64(config.TiB)
 	}
 	fraction := func(divisor, least, limit int64) int64 { return min(max(total/divisor/mib*mib, least), limit) }
-	sizes := diskSizes{minFree: fraction(8, 4*mib, 256*mib), ballast: fraction(32, mib, 16*mib), flush: fraction(64, mib, 16*mib)}
+	sizes := diskSizes{minFree: fraction(8, 4*mib, 256*mib), ballast: fraction(32, mib, 16*mib)}
+	// A compaction can need twelve times this size, which must fit in the reserve.
+	sizes.flush = min(max(total/128, mib/4), 16*mib)
 	if segment := fraction(64, mib, 64*mib); segment < 64*mib {
 		sizes.segment = 1 << (bits.Len64(uint64(segment)) - 1) // segments grow in powers of two
 	}

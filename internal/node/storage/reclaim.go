@@ -5,70 +5,91 @@ import (
 	"log/slog"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/cluster/catalog"
+	"github.com/millrace-mq/millrace/internal/platform/clock"
+	"github.com/millrace-mq/millrace/internal/platform/wake"
 )
 
 const (
-	// reclaimDelay is the time from the session store's last large flush until its obsolete data is
-	// freed. Each large flush restarts the delay. While large flushes keep occurring, the store
-	// frees space as part of its normal operation.
-	reclaimDelay = 2 * time.Second
-	// burstBytes is the volume of commands within reclaimDelay that shows that a burst continues.
-	// Without this check, each reclaim would cause the next one under a steady load.
-	burstBytes = 256 << 10
-	// minReclaimedLog is the minimum size in bytes that a shard's log must have for its space to be
-	// reclaimed.
-	minReclaimedLog = 64 << 10
+	// reclaimInterval is the time between two looks at what is dead.
+	reclaimInterval = time.Second
+	// quietRate is the rate of log writes, in bytes per second, below which a node is quiet. Data that
+	// is live on a quiet node is likely to stay so, and is worth a copy.
+	quietRate = 128 << 10
+	// reclaimLogInterval is the time between two warnings about a step that keeps failing.
+	reclaimLogInterval = time.Minute
 )
 
-// keepReclaiming frees the disk space of replaced retained messages and delivered session messages
-// after each burst of writes. It returns when the storage is closed or has failed.
-func (s *Storage) keepReclaiming(log *slog.Logger) {
-	ctx, tables := s.healer.ctx, s.Sessions.Tables
-	var due <-chan time.Time
-	var buffered int64 // when the delay began
-	for tables.Err() == nil {
-		select {
-		case <-ctx.Done():
-			return
-		case <-tables.Flushed():
-			due, buffered = time.After(reclaimDelay), tables.Buffered()
-		case <-due:
-			if now := tables.Buffered(); now-buffered >= burstBytes {
-				due, buffered = time.After(reclaimDelay), now
-			} else if err := s.reclaimSessions(ctx); err != nil && ctx.Err() == nil {
-				log.Warn("failed to free the disk space of obsolete session data", "error", err)
-			}
-		}
+// reclaimer frees the disk space of dead data. It depends only on what is dead, so it works without
+// further writes, with any number of replicas, and after a failure. See docs/design/storage.md.
+type reclaimer struct {
+	*Storage
+	log   *slog.Logger
+	clock *clock.Clock
+	// discarded is signaled when a step has made log entries dead.
+	discarded chan struct{}
+	flushes   int64 // of the session store, as last seen by freeTables
+}
+
+// startReclaimer starts one goroutine for each step, because each can wait for the space that
+// another one frees. They run until the storage is closed.
+func (s *Storage) startReclaimer(log *slog.Logger, c *clock.Clock) {
+	r := &reclaimer{Storage: s, log: log, clock: c, discarded: make(chan struct{}, 1)}
+	s.healer.running.Go(func() { r.repeat("log", r.discarded, r.freeLog) })
+	if s.Sessions != nil {
+		s.healer.running.Go(func() { r.repeat("sessions", nil, r.freeTables) })
 	}
 }
 
-// reclaimSessions writes the session store's buffered commands to tables, discards those commands
-// from the logs of the unreplicated shards, and compacts the tables. Replicated shards keep their
-// logs, because lagging followers may need the entries.
-func (s *Storage) reclaimSessions(ctx context.Context) error {
-	tables := s.Sessions.Tables
-	// The flush blocks while the disk is full. Run it on a separate goroutine, so that this
-	// function can return when ctx is done.
-	flushed := make(chan error, 1)
-	go func() { flushed <- tables.Sync() }() // exits when the flush completes or the store fails
-	select {
-	case <-ctx.Done():
-		return context.Cause(ctx)
-	case err := <-flushed:
-		if err != nil {
-			return err
+// reclaimStep frees what it can, and reports whether it may have more work without further writes.
+type reclaimStep func(ctx context.Context, isQuiet bool) (hasMore bool, err error)
+
+// repeat runs a step at each reclaimInterval, unless nothing can have changed, and on each signal.
+func (r *reclaimer) repeat(store string, signals <-chan struct{}, step reclaimStep) {
+	ctx, tick := r.healer.ctx, time.NewTicker(reclaimInterval)
+	defer tick.Stop()
+	defer r.clock.SlowWhenIdle(tick, reclaimInterval)()
+	var appended int64
+	var warnedAt time.Time
+	tickedAt, isQuiet, hasMore := time.Now(), false, true
+	for r.Err() == nil {
+		select {
+		case <-ctx.Done():
+			return
+		case <-signals:
+		case <-tick.C:
+			stats := r.WAL.Stats()
+			bytes := stats.Written - stats.Copied - appended
+			wasQuiet := isQuiet
+			isQuiet = float64(bytes) < quietRate*time.Since(tickedAt).Seconds()
+			appended, tickedAt = appended+bytes, time.Now()
+			if bytes == 0 && wasQuiet && !hasMore && !r.WAL.Full() {
+				continue
+			}
 		}
-	}
-	for i, shard := range s.Sessions.shards {
-		g := s.logs.Group(catalog.FirstShard + uint64(i))
-		if shard != nil && g != nil && g.MeasureLog(0).Bytes >= minReclaimedLog {
-			g.ForceCompaction()
-			g.AwaitTurn()
+		var err error
+		if hasMore, err = step(ctx, isQuiet); err != nil && ctx.Err() == nil && time.Since(warnedAt) >= reclaimLogInterval {
+			warnedAt = time.Now()
+			r.log.Warn("failed to free disk space, retrying", "store", store, "error", err.Error())
 		}
+		hasMore = hasMore || err != nil
 	}
-	if err := s.WAL.Sync(); err != nil { // a compaction takes effect with the next write
-		return err
+}
+
+// freeLog discards the dead entries and snapshots of all Raft groups, and frees their segments.
+func (r *reclaimer) freeLog(_ context.Context, isQuiet bool) (hasMore bool, err error) {
+	hasEntries := r.logs.DiscardDead()
+	hasSegments, err := r.WAL.FreeDead(isQuiet)
+	return hasEntries || hasSegments, err
+}
+
+// freeTables frees the space of deleted sessions and their messages, and of old retained messages.
+func (r *reclaimer) freeTables(ctx context.Context, isQuiet bool) (hasMore bool, err error) {
+	tables := r.Sessions.Tables
+	before := tables.Usage()
+	hasMore, err = tables.Reclaim(ctx, isQuiet, r.WAL.Full())
+	if flushes := tables.Flushes(); flushes != r.flushes || tables.Usage() != before {
+		r.flushes = flushes
+		wake.Signal(r.discarded)
 	}
-	return tables.Compact(ctx, s.WAL.FreeBytes()-s.minFree)
+	return hasMore, err
 }

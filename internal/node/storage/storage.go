@@ -111,9 +111,7 @@ func Open(ctx context.Context, o *Options) (*Storage, error) {
 		s.reserveBallast(log)
 	}
 	s.watchFailures()
-	if s.Sessions != nil {
-		s.healer.running.Go(func() { s.keepReclaiming(log) })
-	}
+	s.startReclaimer(log, o.Clock)
 	if settings := cfg.Storage; settings.ScrubInterval > 0 {
 		s.healer.running.Go(func() { s.keepScrubbing(log, settings) })
 	}

@@ -28,8 +28,8 @@ type Checkpoint struct {
 // reached; see StoreOptions.FlushThreshold.
 func (s *Store) Checkpoint(dir string, log func() error) (*Checkpoint, error) {
 	c := &Checkpoint{fs: s.fs, dir: dir}
-	s.flush.Lock()
-	defer s.flush.Unlock()
+	s.flush.lock()
+	defer s.flush.unlock()
 	if err := s.db.Checkpoint(dir); err != nil {
 		return nil, fmt.Errorf("session store: failed to create a checkpoint: %w", err)
 	}

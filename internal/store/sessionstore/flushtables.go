@@ -5,8 +5,6 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2"
-
-	"github.com/millrace-mq/millrace/internal/platform/wake"
 )
 
 // Writing tables.
@@ -39,6 +37,7 @@ func (s *Store) addBuffered(size int64) error {
 	g.Lock()
 	defer g.Unlock()
 	g.size += size
+	s.unflushed.Add(size)
 	s.updateCongestion()
 	if g.size >= s.flushThreshold && !g.writing && s.Err() == nil {
 		g.writing = true
@@ -115,15 +114,14 @@ func (s *Store) Durable(shard int) uint64 { return s.flushed[shard].Load() }
 // entries applied before the call. An error is fatal for the store.
 func (s *Store) Sync() error {
 	s.awaitCompaction()
-	s.flush.Lock()
-	defer s.flush.Unlock()
+	s.flush.lock()
+	defer s.flush.unlock()
 	if err := s.Err(); err != nil {
 		return err
 	}
 	w := tableWriter{store: s, preallocates: true}
-	s.write.Lock()
-	s.machines[blobShard].unreferenced = s.blobs.drainUnreferenced()
-	s.write.Unlock()
+	s.collectUnreferenced()
+	defer s.unflushed.Add(-s.unflushed.Load())
 	// s.machines lists the state machine for blobs after those of the shards, so the blobs are
 	// written after the shards. A blob is always applied before any reference to it. By the time
 	// the blobs are written, they therefore include every blob that the written shards refer to.
@@ -136,10 +134,25 @@ func (s *Store) Sync() error {
 	for i, index := range w.written {
 		s.flushed[i].Store(index)
 	}
-	if w.total >= largeFlush {
-		wake.Signal(s.flushes)
+	s.flushes.Add(1)
+	if w.total >= min(largeFlush, s.flushThreshold) {
+		s.hadBurst.Store(true)
 	}
 	return nil
+}
+
+// Flushes returns how often Durable has advanced.
+func (s *Store) Flushes() int64 { return s.flushes.Load() }
+
+// collectUnreferenced makes the next write of the blobs delete those without a reference. The caller
+// must hold Store.flush until that write.
+func (s *Store) collectUnreferenced() {
+	s.write.Lock()
+	defer s.write.Unlock()
+	m := s.machines[blobShard]
+	m.unreferenced = s.blobs.drainUnreferenced()
+	n := int64(len(m.unreferenced))
+	m.usage.update(func() { m.usage.since.add(&recordChanges{removed: n, storedRemovals: n}) })
 }
 
 // awaitCompaction blocks while compactions are far behind. Pebble's own write stall would also

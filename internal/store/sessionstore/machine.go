@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"sync/atomic"
 
 	"github.com/cockroachdb/pebble/v2"
 
@@ -20,6 +21,9 @@ import (
 type Machine struct {
 	store *Store
 	shard int
+
+	usage         shardUsage
+	highestStored atomic.Uint64 // the field highest, as of the last batch
 
 	// The following fields are owned by the goroutine that applies log entries.
 	index  uint64            // log index of the last committed entry
@@ -95,6 +99,11 @@ func (m *Machine) Commit(index uint64) error {
 	a.size += m.size
 	a.index = index
 	a.Unlock()
+	var changes recordChanges
+	for _, p := range m.adding {
+		changes.count(p.data, m.highestStored.Load())
+	}
+	m.usage.update(func() { m.usage.since.add(&changes) })
 	size := m.size
 	clear(m.adding)
 	m.adding, m.size = m.adding[:0], 0
@@ -120,7 +129,10 @@ func (m *Machine) drainApplied() (commands []appliedProposal, size int64, index 
 func (m *Machine) write(batch *pebble.Batch, commands []appliedProposal, index uint64) error {
 	m.batch, m.highestWritten = batch, m.highest
 	m.ahead = lookAhead(commands, m.written)
+	before := batch.Len()
 	defer func() {
+		m.usage.update(func() { m.usage.written += int64(batch.Len() - before) })
+		m.highestStored.Store(m.highest)
 		m.batch = nil
 		m.deleted = nil
 		m.ahead = lookahead{}

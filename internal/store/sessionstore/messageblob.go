@@ -206,6 +206,12 @@ func (r *messageBlobRefCounts) releaseAll(proposal []byte) {
 	}
 }
 
+func (r *messageBlobRefCounts) countUnreferenced() int {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return len(r.unreferenced)
+}
+
 // drainUnreferenced returns the set of blobs that can be deleted, and empties that set. Every chunk
 // of the returned blobs has been applied.
 func (r *messageBlobRefCounts) drainUnreferenced() map[uint64]struct{} {

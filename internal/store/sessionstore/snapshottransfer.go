@@ -273,8 +273,8 @@ func (i *snapshotImport) endTable() error {
 // at or past the snapshot's index.
 func (i *snapshotImport) ingest() error {
 	s := i.store
-	s.flush.Lock()
-	defer s.flush.Unlock()
+	s.flush.lock()
+	defer s.flush.unlock()
 	s.write.Lock()
 	defer s.write.Unlock()
 	m := s.machines[i.shard]

@@ -211,7 +211,7 @@ func TestStalledImportDoesNotBlockStore(t *testing.T) {
 	if !to.flush.TryLock() {
 		t.Error("no tables can be written meanwhile")
 	} else {
-		to.flush.Unlock()
+		to.flush.unlock()
 		if err := to.Import(6, bytes.NewReader(from.export(6))); err != nil || to.dump(6) != from.dump(6) {
 			t.Errorf("another shard differs: %v", err)
 		}

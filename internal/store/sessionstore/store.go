@@ -38,11 +38,19 @@ type Store struct {
 	// flushThreshold is the size in bytes of buffered commands at which tables are written.
 	flushThreshold int64
 	writeFailure   *tableWriteFailure
-	syncLog        func() error  // see StoreOptions.SyncLog
-	flushes        chan struct{} // see Flushed
-	congested      atomic.Bool   // see IsCongested
+	syncLog        func() error // see StoreOptions.SyncLog
+	congested      atomic.Bool  // see IsCongested
 
-	flush   sync.Mutex // serializes writing tables
+	// These fields are for freeing space; see compact.go.
+	openedAt     time.Time
+	unflushed    atomic.Int64 // bytes of applied commands that are only in the log and in memory
+	flushes      atomic.Int64
+	fileBytes    atomic.Int64
+	hadBurst     atomic.Bool // a large flush has happened since the node was last quiet
+	hasNewTables atomic.Bool // since measureTables
+	reclaiming   reclaimState
+
+	flush   flushLock  // serializes writing tables
 	write   sync.Mutex // serializes batches; acquired after flush
 	views   openViews
 	writers sync.WaitGroup // tracks the writeTables goroutines
@@ -58,6 +66,13 @@ type Store struct {
 		c    chan struct{}
 	}
 }
+
+// flushLock is a mutex that may be held while a flush waits for disk space. It is a channel of
+// capacity 1, because waiting for a sync.Mutex would stop simulated time.
+type flushLock chan struct{}
+
+func (l flushLock) lock()   { l <- struct{}{} }
+func (l flushLock) unlock() { <-l }
 
 // StoreOptions configures a Store.
 type StoreOptions struct {
@@ -88,7 +103,8 @@ func OpenStore(o StoreOptions) (*Store, error) {
 	s := newStore(&o)
 	po.Cache = s.views.cache
 	defer po.Cache.Unref()
-	po.EventListener = s.writeFailure.eventListener()
+	po.EventListener = s.writeFailure.eventListener(func() { s.hasNewTables.Store(true) })
+	po.FS.(*retryFS).beforeTable = s.writeFailure.awaitRetry
 	po.EventListener.DataCorruption = s.newCorruptionHandler(o.OnCorruption)
 	// Pebble's default scheduler checks ten times a second whether the compaction concurrency limit
 	// has risen, which wakes an idle node. Polling is unnecessary here: the limit is constant, and
@@ -112,7 +128,9 @@ func OpenStore(o StoreOptions) (*Store, error) {
 
 func newStore(o *StoreOptions) *Store {
 	s := &Store{log: o.Log, flushThreshold: o.FlushThreshold, writeFailure: newTableWriteFailure(o), syncLog: o.SyncLog}
-	s.failure.c, s.flushes = make(chan struct{}), make(chan struct{}, 1)
+	s.failure.c, s.openedAt = make(chan struct{}), time.Now()
+	s.hasNewTables.Store(true)
+	s.flush = make(flushLock, 1)
 	s.buffer.less.L = &s.buffer
 	s.views.init()
 	return s
@@ -130,8 +148,12 @@ func (o *StoreOptions) pebbleOptions() *pebble.Options {
 	if o.FS == nil {
 		o.FS = ownerOnlyFS{vfs.Default}
 	}
+	unit := max(o.FlushThreshold/8, 64<<10)
 	return &pebble.Options{
-		FS: &retryFS{syncOrderingFS{o.FS}, o.OnFull}, DisableWAL: true, MemTableSize: memTable, MaxOpenFiles: 500,
+		// These sizes follow the flush threshold, so that a compaction fits in the disk's reserve.
+		LBaseMaxBytes: 32 * unit, MaxManifestFileSize: 2 * unit,
+		TargetFileSizes: [7]int64{unit, 2 * unit, 4 * unit, 4 * unit, 4 * unit, 4 * unit, 4 * unit},
+		FS:              &retryFS{FS: syncOrderingFS{o.FS}, onFull: o.OnFull}, DisableWAL: true, MemTableSize: memTable, MaxOpenFiles: 500,
 		FormatMajorVersion: pebble.FormatNewest, Logger: quietLogger{o.Log},
 		// Tables are rarely read except at startup, so level 0 may grow to eight times the flush
 		// threshold before it is compacted. Store.awaitCompaction replaces the write stall.
@@ -189,8 +211,8 @@ func (s *Store) loadMachine(i int) error {
 // Clear deletes all data of a shard, including its applied index. It must be called before any log
 // entry is applied.
 func (s *Store) Clear(shard int) error {
-	s.flush.Lock()
-	defer s.flush.Unlock()
+	s.flush.lock()
+	defer s.flush.unlock()
 	err := s.db.DeleteRange([]byte{byte(shard)}, []byte{byte(shard + 1)}, pebble.NoSync)
 	if err == nil {
 		err = s.db.Flush()
@@ -207,6 +229,8 @@ func (s *Store) Clear(shard int) error {
 // load reads the applied log index and the highest session or message number from the tables, and
 // rebuilds the reference counts.
 func (m *Machine) load() error {
+	m.usage.update(func() { m.usage.last = measurement{} })
+	m.store.hasNewTables.Store(true)
 	v, closer, err := m.store.db.Get(keyOf(m.shard, kindApplied))
 	if errors.Is(err, pebble.ErrNotFound) {
 		return nil
@@ -220,6 +244,7 @@ func (m *Machine) load() error {
 	if err := r.end(); err != nil {
 		return err
 	}
+	m.highestStored.Store(m.highest)
 	clear(m.refs)
 	clear(m.blobs)
 	m.copies = newStoredCopies()

@@ -23,7 +23,8 @@ type tableWriteFailure struct {
 	lastErr [2]atomic.Pointer[error]
 	errors  atomic.Int64 // total number of failures
 
-	// The following fields are guarded by Pebble's lock, which Pebble holds during its callbacks.
+	mu      sync.Mutex // guards the following fields
+	retryAt time.Time  // no table is created before then
 	// The field last is the kind of the operation that ended most recently. The field pause is the
 	// delay before the next attempt, and loggedAt is when a failure was last logged.
 	last     int
@@ -50,11 +51,12 @@ func newTableWriteFailure(o *StoreOptions) *tableWriteFailure {
 }
 
 // eventListener returns the Pebble callbacks that track flushes, compactions and background errors.
-func (t *tableWriteFailure) eventListener() *pebble.EventListener {
+// They call changed when the set of tables has changed.
+func (t *tableWriteFailure) eventListener(changed func()) *pebble.EventListener {
 	return &pebble.EventListener{
 		BackgroundError: t.backOff,
-		FlushEnd:        func(i pebble.FlushInfo) { t.recordResult(flushes, i.Err) },
-		CompactionEnd:   func(i pebble.CompactionInfo) { t.recordResult(compactions, i.Err) },
+		FlushEnd:        func(i pebble.FlushInfo) { t.recordResult(flushes, i.Err); changed() },
+		CompactionEnd:   func(i pebble.CompactionInfo) { t.recordResult(compactions, i.Err); changed() },
 	}
 }
 
@@ -62,34 +64,63 @@ func (t *tableWriteFailure) eventListener() *pebble.EventListener {
 // success. It does not record failures, because err may be harmless, for example for a canceled
 // compaction. If the failure is real, Pebble calls backOff next, which records it.
 func (t *tableWriteFailure) recordResult(kind int, err error) {
+	t.mu.Lock()
 	t.last = kind
-	if err == nil && t.lastErr[kind].Swap(nil) != nil && !t.isFailing() {
+	t.mu.Unlock()
+	if err == nil {
+		t.clear(kind)
+	}
+}
+
+// clear forgets the error of a kind of operation.
+func (t *tableWriteFailure) clear(kind int) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.lastErr[kind].Swap(nil) != nil && !t.isFailing() {
 		t.pause, t.loggedAt = firstPause, time.Time{}
 		t.log.Info("session store can write to disk again")
 	}
 }
 
 // backOff records a background error and delays Pebble's next attempt. Pebble calls it with its
-// lock held, which blocks only the goroutines that write tables.
+// lock held.
 func (t *tableWriteFailure) backOff(err error) {
 	if pebble.ExtractDataCorruptionInfo(err) != nil {
 		return // not temporary; see Store.newCorruptionHandler
 	}
 	t.errors.Add(1)
+	t.mu.Lock()
 	t.lastErr[t.last].Store(&err)
-	if now := time.Now(); now.Sub(t.loggedAt) >= logInterval {
+	now := time.Now()
+	isLogged := now.Sub(t.loggedAt) >= logInterval
+	if isLogged {
 		t.loggedAt = now
+	}
+	t.retryAt, t.pause = now.Add(t.pause), min(2*t.pause, lastPause)
+	t.mu.Unlock()
+	if isLogged {
 		// Log the error as a string, because logging the error value would print a stack trace.
 		t.log.Error("session store failed to write to disk, retrying", "error", err.Error(), "failures", t.errors.Load())
 	}
-	if DiskFull(err) {
-		if err := t.onFull(); err != nil {
-			t.log.Error("session store failed to free disk space", "error", err.Error())
-		}
+	if !DiskFull(err) {
+		t.awaitRetry() // the next attempt may fail before it creates a table
+	} else if err := t.onFull(); err != nil {
+		// The next attempt waits when it creates a table. Pebble's lock is then free, so the tables
+		// of the failed attempt can be deleted.
+		t.log.Error("session store failed to free disk space", "error", err.Error())
+	}
+}
+
+// awaitRetry blocks until the pause after the last failure is over.
+func (t *tableWriteFailure) awaitRetry() {
+	t.mu.Lock()
+	pause := time.Until(t.retryAt)
+	t.mu.Unlock()
+	if pause <= 0 {
+		return
 	}
 	select {
-	case <-time.After(t.pause):
-		t.pause = min(2*t.pause, lastPause)
+	case <-time.After(pause):
 	case <-t.quit:
 		time.Sleep(firstPause)
 	}

@@ -144,7 +144,7 @@ func TestCloseReturnsWhileTableWritesFail(t *testing.T) {
 // available.
 func TestManifestWriteIsRetriedOnFullDisk(t *testing.T) {
 	fs, s := openRefusing(t, 0, slog.New(slog.DiscardHandler))
-	f, err := (&retryFS{fs, func() error { return nil }}).Create("MANIFEST-000099", vfs.WriteCategoryUnspecified)
+	f, err := (&retryFS{FS: fs, onFull: func() error { return nil }}).Create("MANIFEST-000099", vfs.WriteCategoryUnspecified)
 	if err != nil {
 		t.Fatal(err)
 	}

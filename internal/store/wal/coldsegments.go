@@ -274,7 +274,7 @@ func (e *relocatedEntries) install() {
 
 // compactCold frees cold segments that have no live data. If more than half of the space in cold
 // segments holds no live data, it also moves the live data out of the emptiest segment and frees
-// that segment.
+// that segment. FreeDead lowers that threshold.
 func (l *Log) compactCold() error {
 	l.mu.Lock()
 	cold := slices.Clone(l.mu.cold)
@@ -308,6 +308,11 @@ func (l *Log) compactCold() error {
 		}
 	}
 	if best == nil || used <= 2*needed+2*best.size || best.size < 2*live[best] {
+		if best = nil; l.isTidying {
+			best = l.findPartlyDead(cold, open, live)
+		}
+	}
+	if best == nil {
 		return nil
 	}
 	return l.evacuateCold(best)

@@ -27,6 +27,7 @@
 //   - The reclaimer (reclaim.go, coldsegments.go) frees the oldest segments. Data that a slow group
 //     still needs is first moved to cold segments. Otherwise the slow group would keep whole
 //     segments on disk, including the obsolete data of other groups.
+//     Log.FreeDead (usage.go) does so without further writes, and with tighter limits.
 //   - One group may have a quota (quota.go), which limits the disk space used on its behalf.
 //   - Recovery (recover.go, open.go) reads the index file of each full segment (segmentindex.go),
 //     scans the other segments, and verifies everything it reads. It truncates an interrupted

@@ -234,6 +234,8 @@ type Log struct {
 
 	reclaim struct{ sync.Mutex } // serializes reclaim passes and the creation of backup images
 
+	isTidying bool // FreeDead applies its tighter limits; owned by the reclaimer
+
 	// notify passes batches from the writer to the notifier. The writer closes it.
 	notify        chan *writeBatch
 	inFlight      atomic.Int32

@@ -60,18 +60,24 @@ func (l *Log) Term(id, index uint64) (uint64, error) {
 }
 
 // Size returns the approximate on-disk size of a group's entries from index lo on, in bytes.
-func (l *Log) Size(id, lo uint64) (bytes int64) {
+func (l *Log) Size(id, lo uint64) (bytes int64) { return l.SizeBetween(id, lo, math.MaxUint64) }
+
+// SizeBetween is like Size for the entries in the range [lo, hi).
+func (l *Log) SizeBetween(id, lo, hi uint64) (bytes int64) {
 	g := l.lookup(id)
 	if g == nil {
 		return 0
 	}
 	g.mu.RLock()
 	defer g.mu.RUnlock()
-	d := &g.mu.groupIndex
-	for i := d.find(lo); i < len(d.runs); i++ {
-		r := &d.runs[i]
-		left := r.end() - max(lo, r.first)
-		bytes += r.bytes * int64(left) / int64(len(r.offs))
+	return g.mu.size(lo, hi)
+}
+
+func (g *groupIndex) size(lo, hi uint64) (bytes int64) {
+	for i := g.find(max(lo, g.base.Index+1)); lo < hi && i < len(g.runs) && g.runs[i].first < hi; i++ {
+		r := &g.runs[i]
+		n := min(hi, r.end()) - max(lo, r.first)
+		bytes += r.bytes * int64(n) / int64(len(r.offs))
 	}
 	return bytes
 }

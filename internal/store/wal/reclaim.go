@@ -141,7 +141,7 @@ func (l *Log) shortenChain() (more bool, err error) {
 	}
 	evacuating := slices.ContainsFunc(l.mu.hot, (*segment).isEvacuating)
 	l.mu.Unlock()
-	long := stuck || evacuating || length > may+2*l.uncommittedBytes() || l.Full() && l.isWorthShortening()
+	long := stuck || evacuating || length > may+2*l.uncommittedBytes() || (l.Full() || l.isTidying) && l.isWorthShortening()
 	if s.end.Load() < s.off {
 		return false, nil // the segment's last records are still being written
 	}

@@ -13,16 +13,18 @@ import (
 // segments.
 const (
 	// firstShrinkWindow is the initial length of the period over which the load is measured. The
-	// period doubles whenever segments grow again after shrinking. Under a recurring load, the log
-	// therefore eventually stops shrinking its segments.
+	// period doubles whenever segments grow again after shrinking. Under a load that recurs within
+	// minutes, the log therefore eventually stops shrinking its segments.
 	firstShrinkWindow = 8 * time.Second
+	// maxShrinkBackoff is how often the period can double.
+	maxShrinkBackoff = 6
 	// minShrunkSegment is the size, in bytes, below which segments do not shrink.
 	minShrunkSegment = 1 << 20
 	// shrinkFactor is the minimum ratio of the old segment size to the new one. A smaller reduction
 	// is not made.
 	shrinkFactor = 4
 	// toleratedWaste is the unused space, in bytes, that does not cause the log to shrink. The log
-	// shrinks only if its files take more than 2*live + toleratedWaste bytes, where live is the
+	// shrinks only if its files take more than 1.5*live + toleratedWaste bytes, where live is the
 	// size of the live data.
 	toleratedWaste = 32 << 20
 )
@@ -47,7 +49,7 @@ func (l *Log) measureLoad(now time.Time) bool {
 	defer l.mu.Unlock()
 	s, appended := &l.mu.shrink, l.stats.written.Load()-l.stats.copied.Load()
 	elapsed := now.Sub(s.since)
-	if elapsed < firstShrinkWindow<<min(s.backoff, 20) {
+	if elapsed < firstShrinkWindow<<min(s.backoff, maxShrinkBackoff) {
 		return false
 	}
 	// Choose a size that takes 2*fillTime to fill at the measured rate. With much smaller segments,
@@ -104,7 +106,7 @@ func (l *Log) lowerSegmentSize(wanted int64) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	s := &l.mu.shrink
-	if l.usedBytes() <= 2*live+toleratedWaste {
+	if l.usedBytes() <= live+live/2+toleratedWaste {
 		return false
 	}
 	if shrinkFactor*size <= l.mu.size {
