@@ -225,6 +225,9 @@ func (s *ownedShard) Export() (io.ReadCloser, error) {
 	return s.ShardMachine.Export()
 }
 
+// Discard implements replicas.SessionShard.
+func (s *ownedShard) Discard() error { return s.store.Discard(s.shard) }
+
 // yieldTime is the maximum time that a leadership handover waits for this node to stop serving the
 // shard.
 const yieldTime = 2 * time.Second

@@ -172,6 +172,9 @@ func (l *ClusterLog) deleteReplica() error {
 	if err := l.host.Remove(l.group); err != nil {
 		return err
 	}
+	if m, ok := l.machine.(sessionMachine); ok {
+		return m.Discard()
+	}
 	return l.machine.Restore(0, nil) // reset the state machine, which no longer receives updates
 }
 

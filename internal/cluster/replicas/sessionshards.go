@@ -15,6 +15,8 @@ import (
 type SessionShard interface {
 	replog.DurableMachine
 	handoverPreparer
+	// Discard deletes the state, after this node's replica has been deleted.
+	Discard() error
 	// IsNodeBusy reports whether connections on this node wait for a new owner of any shard, or
 	// the node is copying a large message to its shards.
 	IsNodeBusy() bool

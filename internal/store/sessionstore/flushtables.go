@@ -131,9 +131,11 @@ func (s *Store) Sync() error {
 	if err := s.db.Flush(); err != nil {
 		return w.abort(fmt.Errorf("session store: failed to flush tables: %w", err))
 	}
+	s.write.Lock()
 	for i, index := range w.written {
-		s.flushed[i].Store(index)
+		s.flushed[i].Store(min(index, s.machines[i].written)) // the latter is lower after Discard
 	}
+	s.write.Unlock()
 	s.flushes.Add(1)
 	if w.total >= min(largeFlush, s.flushThreshold) {
 		s.hadBurst.Store(true)

@@ -226,6 +226,34 @@ func (s *Store) Clear(shard int) error {
 	return nil
 }
 
+// Discard deletes the data of a shard whose replica has been deleted. Unlike Clear, it works on a
+// running store and does not wait for the disk, so a crash can bring the data back.
+func (s *Store) Discard(shard int) error {
+	s.write.Lock()
+	defer s.write.Unlock()
+	m := s.machines[shard]
+	_, size, _ := m.drainApplied()
+	s.releaseBuffered(size)
+	if err := s.db.DeleteRange([]byte{byte(shard)}, []byte{byte(shard + 1)}, pebble.NoSync); err != nil {
+		return fmt.Errorf("session store: failed to delete shard %d: %w", shard, err)
+	}
+	for _, blob := range m.blobs {
+		s.blobs.release(blob)
+	}
+	clear(m.refs)
+	clear(m.blobs)
+	m.copies, m.index, m.written = newStoredCopies(), 0, 0
+	m.applied.Lock()
+	m.applied.index = 0
+	m.applied.Unlock()
+	s.flushed[shard].Store(0)
+	m.usage.update(func() {
+		m.usage.last, m.usage.since = measurement{at: time.Now()}, recordChanges{}
+		m.usage.written = max(m.usage.written, m.usage.tableBytes)
+	})
+	return nil
+}
+
 // load reads the applied log index and the highest session or message number from the tables, and
 // rebuilds the reference counts.
 func (m *Machine) load() error {
