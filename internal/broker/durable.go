@@ -225,6 +225,7 @@ func (d *durableSession) Keep(o *session.SnapshotMessage) uint64 {
 	}
 	delivery := cmp.Or(d.delivery, &noDeliveryContext)
 	w := sessionstore.CommitWaiters{First: delivery.waiter, MayDelay: delivery.inBroadcast, Interleaved: delivery.inBroadcast}
+	w.IsLeased = o.Token != 0
 	held := o.QoS == 2 && o.PacketID != 0
 	if held {
 		w.Second, w.MayDelay = d, false
@@ -383,6 +384,12 @@ func (d *durableSession) ackLater(w *Worker, connection *Connection, kind mqtt.T
 // errLowDisk refuses a new durable session or subscription when the disk is nearly full. The
 // remaining space is reserved for operations that free space.
 var errLowDisk = &mqtt.Error{Code: mqtt.QuotaExceeded, Reason: "the disk is nearly full: cannot store new sessions or subscriptions"}
+
+// LacksSpaceForLease reports whether a QoS 2 message from a queue or a backlog must wait, because the
+// session would have to store it first. The caller must hold the client's mutex.
+func (w *Worker) LacksSpaceForLease(c *Client) bool {
+	return c.durable != nil && !w.b.sessions.HasRoomForLeased()
+}
 
 // lacksSpaceForFilter reports whether there is too little free disk space to add a subscription to
 // the client's durable session. The caller must hold c.mu.

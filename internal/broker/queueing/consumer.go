@@ -45,6 +45,7 @@ type consumer struct {
 	isCreating     bool                     // see ensureBacklog
 	isUnsubscribed bool                     // see unsubscribeMember
 	isFinishing    atomic.Bool              // isUnsubscribed, for use without the mutex
+	awaitsSpace    atomic.Bool              // the timer of retrySoon is running
 
 	losses atomic.Int32 // see joinAfterLoss
 }

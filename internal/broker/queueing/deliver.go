@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"math"
 	"slices"
+	"time"
 
 	"github.com/millrace-mq/millrace/internal/broker"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
@@ -30,6 +31,9 @@ func (w *worker) Deliver(p *queues.Partition, dc *queues.Consumer, d *partition.
 		return partition.NoRoom
 	case !cs.serves(p) && cs.hasBlockedPartitions():
 		return cs.block(p)
+	case min(qm.QoS, cs.sub.QoS) == 2 && w.LacksSpaceForLease(c):
+		cs.retrySoon()
+		return partition.NoRoom
 	case cs.isMember():
 		return w.deliverToMember(cs, p, d)
 	case p.Queue().HasTenantData() && c.IsOutsideTenants(): // marked after the SUBSCRIBE
@@ -282,4 +286,22 @@ func (w *worker) feed(g *clientConsumers) {
 		b.cs.serving = nil
 		b.cs.promoteWaiting(g)
 	}
+}
+
+// spaceRetryDelay is the pause before a consumer that waits for disk space gets another offer.
+const spaceRetryDelay = 5 * time.Millisecond
+
+// retrySoon resumes delivery after spaceRetryDelay.
+func (cs *consumer) retrySoon() {
+	if cs.awaitsSpace.Swap(true) {
+		return
+	}
+	member := cs.member
+	time.AfterFunc(spaceRetryDelay, func() { // fires once
+		cs.awaitsSpace.Store(false)
+		for _, p := range member.Queue.Partitions {
+			member.NotifyRoom(p)
+			p.Wake()
+		}
+	})
 }

@@ -124,7 +124,7 @@ func (s *Session) journalMessage(e *outboundMessage, id uint16, token uint64) {
 	case j == nil || token != 0 && e.qos != 2:
 	case e.number == 0:
 		o := outbound(e)
-		o.PacketID = id
+		o.PacketID, o.Token = id, token
 		e.number = j.Keep(&o)
 	case e.qos == 2:
 		j.Assign(e.number, id)

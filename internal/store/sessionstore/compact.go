@@ -28,6 +28,8 @@ const (
 	measurementRate = 64 << 20
 	// recordCost is the number of bytes that take as long to read as one record.
 	recordCost = 64
+	// fullFlushDivisor lowers the flush threshold on a full disk.
+	fullFlushDivisor = 4
 	// largeFlush is the size of a flush, in bytes of commands, that shows a burst of writes.
 	largeFlush = 1 << 20
 )
@@ -183,7 +185,7 @@ func (s *Store) Reclaim(ctx context.Context, isQuiet, isFull bool) (hasMore bool
 
 func (s *Store) reclaim(ctx context.Context, isQuiet, isFull bool) (hasMore bool, err error) {
 	// The logs keep all commands that are not in tables.
-	if n := s.unflushed.Load(); n >= 2*s.flushThreshold || isFull && n >= s.flushThreshold/4 || isQuiet && n > 0 && s.hadBurst.Load() {
+	if n := s.unflushed.Load(); n >= 2*s.flushThreshold || isFull && n >= s.flushThreshold/fullFlushDivisor || isQuiet && n > 0 && s.hadBurst.Load() {
 		if err := s.Sync(); err != nil {
 			return false, err
 		}

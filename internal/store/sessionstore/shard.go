@@ -517,6 +517,7 @@ func (s *Shard) Keep(w CommitWaiters, sid, last uint64, o *session.SnapshotMessa
 			s.markEssential(p, o.Message, w.First != nil || at.IsWill())
 		}
 	}
+	p.essential = p.essential || w.IsLeased
 	stored.addReference(p.data)
 	from := len(p.data)
 	p.data = appendKeep(p.data, sid, o)

@@ -287,6 +287,19 @@ func (ss *ShardSet) Grow(bytes int) bool {
 	return ss.grown.Add(int64(bytes)+recordOverhead) <= ss.growth
 }
 
+// HasRoomForLeased reports whether a message with CommitWaiters.IsLeased may be stored now. Such
+// messages are soon dead, so they may use the disk reserve, but no faster than it is freed again.
+func (ss *ShardSet) HasRoomForLeased() bool {
+	bytes, limit := ss.pending.Load(), ss.store.flushThreshold
+	if ss.Full() {
+		limit /= fullFlushDivisor
+	}
+	if ss.scarce != nil && ss.scarce() {
+		bytes += ss.store.unflushed.Load()
+	}
+	return bytes < limit
+}
+
 // recordOverhead is the approximate size in bytes of a session or subscription in the log,
 // excluding its client ID or filter.
 const recordOverhead = 200
