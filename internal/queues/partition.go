@@ -49,6 +49,8 @@ type Partition struct {
 		// awaitingQueue holds dead letters while the dead-letter queue is being created. It is
 		// non-nil during that time.
 		awaitingQueue []*deadLetter
+		// settledBefore is the lowest result of Machine.SettledBytes since the last signal of Set.Wasteful.
+		settledBefore uint64
 		// droppedLetters counts the dead letters that this node has dropped since it started.
 		droppedLetters uint64
 		slots          []consumerSlot
@@ -158,6 +160,11 @@ func (p *Partition) Apply(entries []replog.Entry) error {
 	p.set.clock.NotBefore(m.Time())
 	p.reportLosses()
 	p.setRoom(m.Applied(), m.Room())
+	if p.mu.dispatcher != nil && m.SettledBytes() >= max(p.mu.settledBefore+urgentSettledBytes, m.PendingBytes()) {
+		p.mu.settledBefore = m.SettledBytes()
+		p.set.signalWasteful()
+	}
+	p.mu.settledBefore = min(p.mu.settledBefore, m.SettledBytes())
 	wake := p.mu.dispatcher != nil && p.mu.used > 0
 	if d := p.mu.dispatcher; d != nil && !wake && (p.mu.alarm == 0 && m.Settings().MaxAge > 0 || d.NeedsSweep()) {
 		p.setAlarm() // set a timer so that messages expire even without consumers

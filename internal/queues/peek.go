@@ -82,8 +82,8 @@ func (p *Partition) readMessages(locate func(uint64) (StoredMessage, partition.L
 		if !found {
 			entries, err = p.log.Read(new(replog.Reader), pos.Index, p.peekReadSize(limit-len(list)))
 			if err != nil || len(entries) == 0 || entries[0].Index != pos.Index {
-				if now, _, ok := locate(k.Offset); !ok || now.Offset != k.Offset {
-					continue // the message was dropped before it could be read
+				if _, now, ok := locate(k.Offset); !ok || now != pos {
+					continue // the message was dropped or relocated before it could be read
 				}
 				return list, k.Offset, fmt.Errorf("queue: failed to read message %d of partition %d: %w", k.Offset, p.Number, cmp.Or(err, partition.ErrMalformed))
 			}

@@ -40,12 +40,7 @@ type Queue struct {
 	// from this node.
 	overflowing atomic.Bool
 	key         atomic.Pointer[config.PartitionKey]
-	hasQuota    bool // a client with max_queue_bytes has created it
 }
-
-// storedBytesFactor is how many times its max_bytes a queue with a quota may store, including the
-// settled messages behind a pending one.
-const storedBytesFactor = 5
 
 // storeSettings replaces the queue's settings. It caps the message size so that a message fits in a
 // log command of maxCommand bytes, regardless of the configured limit.
@@ -54,9 +49,6 @@ func (q *Queue) storeSettings(s *catalog.QueueSettings, maxCommand int) {
 	key, _ := config.ParsePartitionKey(s.PartitionKey) // already validated
 	q.key.Store(&key)
 	limits := partitionSettings(s, q.Name)
-	if q.hasQuota {
-		limits.MaxStoredBytes = storedBytesFactor * limits.MaxBytes
-	}
 	limit := int64(maxCommand) - commandOverhead
 	if catalog.IsDeadLetterQueue(q.Name) {
 		limit += deadLetterOverhead

@@ -64,6 +64,7 @@ type Options struct {
 // Set holds the queues of a node. It is safe for concurrent use.
 type Set struct {
 	o         Options
+	wasteful  chan struct{} // see Wasteful; capacity 1
 	policy    atomic.Pointer[Policy]
 	log       *slog.Logger
 	runner    PumpScheduler
@@ -128,7 +129,7 @@ func Open(ctx context.Context, o Options) (*Set, error) {
 	}
 	d := &Set{
 		o: o, log: o.Log, runner: o.Runner, caches: newCacheBudget(o.Memory), clock: o.Clock, opened: map[uint64]*Queue{},
-		logs: o.Replicas.Logs(), peers: o.Replicas.Peers(), changed: o.Replicas.Changed(),
+		logs: o.Replicas.Logs(), peers: o.Replicas.Peers(), changed: o.Replicas.Changed(), wasteful: make(chan struct{}, 1),
 	}
 	d.SetPolicy(o.Policy)
 	d.backlogs.router, d.backlogs.wake = topic.NewRouter[Queue](), make(chan struct{}, 1)
@@ -414,7 +415,7 @@ const maxConcurrentOpens = 32
 
 // openQueue opens the logs of a queue.
 func (qs *Set) openQueue(r *catalog.QueueRecord) (*Queue, error) {
-	q := &Queue{Name: r.Name, ID: r.ID, Partitions: make([]*Partition, len(r.Groups)), set: qs, initialGroups: r.InitialGroups, record: r, hasQuota: r.ByteQuota > 0}
+	q := &Queue{Name: r.Name, ID: r.ID, Partitions: make([]*Partition, len(r.Groups)), set: qs, initialGroups: r.InitialGroups, record: r}
 	q.storeSettings(&r.Settings, qs.logs.MaxCommand())
 	qs.setQuota(r)
 	errs := make([]error, len(r.Groups))

@@ -49,7 +49,7 @@ func (qs *Set) FindOrCreate(name string, by AutoCreator, done func(*Queue, error
 
 // createOnFirstUse is like create with the default settings. The queue may already exist.
 func (qs *Set) createOnFirstUse(name string, by AutoCreator, done func(*Queue, error)) {
-	c := &catalog.CreateQueue{Name: name, Creator: by.Name, MaxPerCreator: by.Max, ByteQuota: config.Size(by.MaxBytes)}
+	c := &catalog.CreateQueue{Name: name, Creator: by.Name, MaxPerCreator: by.Max}
 	c.Settings = qs.defaultsFor(name, config.Size(by.MaxBytes))
 	if catalog.IsDeadLetterQueue(name) {
 		c.Inherited = &c.Settings

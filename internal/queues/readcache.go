@@ -292,6 +292,7 @@ func (j *readJob) do(from *replog.Reader) {
 		}
 		p.mu.Lock()
 		switch {
+		case err != nil && index < p.mu.machine.Floor(): // its messages were dropped or relocated
 		case err != nil:
 			p.mu.read.failed = err
 		case !p.mu.closed:

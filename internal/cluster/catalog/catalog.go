@@ -62,7 +62,7 @@ type QueueRecord struct {
 	// InitialGroups lists the consumer groups that each partition creates before its first message.
 	InitialGroups []ConsumerGroup `json:"initial_groups,omitempty"`
 	// Joins counts the JoinBacklog changes of a backlog. ByteQuota is the max_queue_bytes of
-	// the client that has created a queue, or 0. It caps the max_bytes of a backlog.
+	// the client that has created the backlog, or 0. It caps the backlog's max_bytes.
 	Joins     uint64      `json:"joins,omitempty"`
 	ByteQuota config.Size `json:"byte_quota,omitempty"`
 }
@@ -112,8 +112,6 @@ type CreateQueue struct {
 	// limits the number of queues with that Creator; 0 means no limit.
 	Creator       string `json:"maker,omitempty"`
 	MaxPerCreator int    `json:"max_made,omitempty"`
-	// ByteQuota is the Creator's max_queue_bytes, or 0.
-	ByteQuota config.Size `json:"byte_quota,omitempty"`
 	// Unreachable lists the nodes to which the proposing node has no link. They are the last choice
 	// for replicas.
 	Unreachable []uint64 `json:"unreachable,omitempty"`
@@ -305,7 +303,7 @@ func (t *Table) create(c *CreateQueue) (uint64, error) {
 	if c.Creator != "" && t.exceedsTenantShare(c, partitions) {
 		return 0, ErrTooManyMade
 	}
-	r := &QueueRecord{ID: t.NextID, Name: c.Name, Creator: c.Creator, ByteQuota: c.ByteQuota, Settings: c.Settings, Inherited: c.Inherited, Groups: make([]uint64, c.Settings.Partitions), Placements: t.placeNewQueue(&c.Settings, c.Unreachable)}
+	r := &QueueRecord{ID: t.NextID, Name: c.Name, Creator: c.Creator, Settings: c.Settings, Inherited: c.Inherited, Groups: make([]uint64, c.Settings.Partitions), Placements: t.placeNewQueue(&c.Settings, c.Unreachable)}
 	r.InitialGroups = t.takeInitialGroups(c.Name, c.Subscribers)
 	t.NextID++
 	for p := range r.Groups {

@@ -7,6 +7,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/platform/clock"
 	"github.com/millrace-mq/millrace/internal/platform/wake"
+	"github.com/millrace-mq/millrace/internal/queues"
 )
 
 const (
@@ -17,6 +18,8 @@ const (
 	quietRate = 128 << 10
 	// reclaimLogInterval is the time between two warnings about a step that keeps failing.
 	reclaimLogInterval = time.Minute
+	// maxRelocatedBytes and relocationTimeout limit the relocations of one step.
+	maxRelocatedBytes, relocationTimeout = 64 << 20, 5 * time.Second
 )
 
 // reclaimer frees the disk space of dead data. It depends only on what is dead, so it works without
@@ -35,6 +38,7 @@ type reclaimer struct {
 func (s *Storage) startReclaimer(log *slog.Logger, c *clock.Clock) {
 	r := &reclaimer{Storage: s, log: log, clock: c, discarded: make(chan struct{}, 1)}
 	s.healer.running.Go(func() { r.repeat("log", r.discarded, r.freeLog) })
+	s.healer.running.Go(func() { r.repeat("queues", s.Queues.Wasteful(), r.relocate) })
 	if s.Sessions != nil {
 		s.healer.running.Go(func() { r.repeat("sessions", nil, r.freeTables) })
 	}
@@ -67,7 +71,7 @@ func (r *reclaimer) repeat(store string, signals <-chan struct{}, step reclaimSt
 			}
 		}
 		var err error
-		if hasMore, err = step(ctx, isQuiet); err != nil && ctx.Err() == nil && time.Since(warnedAt) >= reclaimLogInterval {
+		if hasMore, err = step(ctx, isQuiet); err != nil && ctx.Err() == nil && r.Err() == nil && time.Since(warnedAt) >= reclaimLogInterval {
 			warnedAt = time.Now()
 			r.log.Warn("failed to free disk space, retrying", "store", store, "error", err.Error())
 		}
@@ -89,6 +93,21 @@ func (r *reclaimer) freeTables(ctx context.Context, isQuiet bool) (hasMore bool,
 	hasMore, err = tables.Reclaim(ctx, isQuiet, r.WAL.Full())
 	if flushes := tables.Flushes(); flushes != r.flushes || tables.Usage() != before {
 		r.flushes = flushes
+		wake.Signal(r.discarded)
+	}
+	return hasMore, err
+}
+
+// relocate copies the pending messages that keep settled ones on disk. Its copies take space before
+// they free any, so it leaves half of the reserve to acknowledgements and deletions.
+func (r *reclaimer) relocate(ctx context.Context, _ bool) (hasMore bool, err error) {
+	free := r.WAL.FreeBytes()
+	budget := queues.RelocationBudget{Bytes: min(max(0, free-r.minFree/2)/2, maxRelocatedBytes), LowBytes: r.minFree / 8}
+	budget.FinalBytes = min(free/4, r.minFree/8)
+	ctx, cancel := context.WithTimeout(ctx, relocationTimeout)
+	defer cancel()
+	hasCopied, hasMore, err := r.Queues.Relocate(ctx, r.WAL, budget)
+	if hasCopied {
 		wake.Signal(r.discarded)
 	}
 	return hasMore, err

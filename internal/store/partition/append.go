@@ -6,6 +6,10 @@ func (m *Machine) appendBatch(index uint64, command uint32, data []byte) Command
 	if !ok {
 		return CommandResult{Err: ErrMalformed}
 	}
+	m.longestAddressee = max(m.longestAddressee, len(info.group))
+	if info.flags&batchRelocated != 0 {
+		return m.relocate(index, command, &info, data[info.begin:])
+	}
 	if info.group != nil {
 		if to := m.names[string(info.group)]; to == nil || to.stream {
 			return CommandResult{Err: ErrNoGroup}
@@ -129,7 +133,7 @@ func (m *Machine) Succeeds(command []byte, before, size uint64) (messages, bytes
 		return 0, 0, true
 	}
 	info, ok := parseBatch(command)
-	if !ok || info.group != nil || info.flags&(batchOrigins|batchSpare) != 0 || info.flags&batchDedup != 0 && m.settings.DedupWindow > 0 {
+	if !ok || info.group != nil || info.flags&(batchOrigins|batchSpare|batchRelocated) != 0 || info.flags&batchDedup != 0 && m.settings.DedupWindow > 0 {
 		return 0, 0, false // the outcome depends on the consumer groups or the deduplication state
 	}
 	messages, bytes = uint64(info.count), uint64(len(command)-info.begin)

@@ -50,13 +50,14 @@ const batchHeader = 16
 
 // Flags of a batch.
 const (
-	batchDedup   = 1 << 0 // at least one message has a DedupID
-	batchOrigins = 1 << 1 // a list of DedupOrigin values follows the messages
-	batchGroup   = 1 << 2 // only one consumer group receives the messages
-	batchExempt  = 1 << 3 // the messages are stored even if the partition is full
-	batchFenced  = 1 << 4 // late retries are duplicates; see Batch.FenceOrigins
-	batchSpare   = 1 << 5 // the messages use only spare room; see Batch.UseSpareRoom
-	batchReturn  = 1 << 6 // claimants give the messages back; see Batch.AddReturned
+	batchDedup     = 1 << 0 // at least one message has a DedupID
+	batchOrigins   = 1 << 1 // a list of DedupOrigin values follows the messages
+	batchGroup     = 1 << 2 // only one consumer group receives the messages
+	batchExempt    = 1 << 3 // the messages are stored even if the partition is full
+	batchFenced    = 1 << 4 // late retries are duplicates; see Batch.FenceOrigins
+	batchSpare     = 1 << 5 // the messages use only spare room; see Batch.UseSpareRoom
+	batchReturn    = 1 << 6 // claimants give the messages back; see Batch.AddReturned
+	batchRelocated = 1 << 7 // the messages are copies of stored ones; see Relocation
 )
 
 // Flags of a message. The two lowest bits are the QoS.
@@ -219,12 +220,9 @@ type decodedBatchHeader struct {
 	begin int    // byte offset of the first message
 }
 
-// knownBatchFlags is the mask of all batch flags that this version supports.
-const knownBatchFlags = batchDedup | batchOrigins | batchGroup | batchExempt | batchFenced | batchSpare | batchReturn
-
 // parseBatch decodes the header of the batch b and reports whether it is valid.
 func parseBatch(b []byte) (i decodedBatchHeader, ok bool) {
-	if len(b) < batchHeader || b[0] != commandVersion || b[1] != kindAppend || b[2]&^knownBatchFlags != 0 || b[3] != 0 {
+	if len(b) < batchHeader || b[0] != commandVersion || b[1] != kindAppend || b[3] != 0 {
 		return i, false
 	}
 	i.flags, i.count, i.begin = b[2], binary.LittleEndian.Uint32(b[4:]), batchHeader
@@ -239,7 +237,7 @@ func parseBatch(b []byte) (i decodedBatchHeader, ok bool) {
 		i.begin += int(n)
 	}
 	// A message takes at least four bytes, which limits how many messages the rest of b can hold.
-	return i, i.count > 0 && i.count <= MaxBatch && int(i.count) <= (len(b)-i.begin)/4 && i.time >= 0 && i.time < maxTime
+	return i, (i.count > 0 || i.flags&batchRelocated != 0) && i.count <= MaxBatch && int(i.count) <= (len(b)-i.begin)/4 && i.time >= 0 && i.time < maxTime
 }
 
 // IsBatch reports whether command is an append command. It does not validate the command.

@@ -102,7 +102,7 @@ func (g *consumerGroup) recordAcknowledged(s offsetRange) {
 type retiredMessages struct {
 	index offsetIndex
 	head  indexCursor // oldest run; valid unless the index is empty
-	count uint64      // number of messages; the newest is the one before Machine.start
+	count uint64      // number of messages
 	bytes uint64
 }
 
@@ -141,6 +141,19 @@ func (m *Machine) retainFrom() uint64 {
 	return from
 }
 
+// firstReadable returns the offset of the oldest message that is stored or retired.
+func (m *Machine) firstReadable() uint64 {
+	if m.retired.count > 0 {
+		return m.retired.head.run.first
+	}
+	return m.start
+}
+
+// maxRetainedBytes returns the size of all stored messages from which checkpoints retain no more.
+func (m *Machine) maxRetainedBytes() uint64 {
+	return uint64(cmp.Or(m.settings.MaxBytes, maxRetiredBytes))
+}
+
 // retire moves the messages from the start offset up to the given one to m.retired, if a checkpoint
 // retains them. Call it before the start offset advances.
 func (m *Machine) retire(to uint64) {
@@ -160,7 +173,7 @@ func (m *Machine) retire(to uint64) {
 // trimRetired enforces the checkpoints and the limits on m.retired. It runs after every command.
 func (m *Machine) trimRetired() {
 	if r := &m.retired; r.count > 0 {
-		from, limit, maxAge := m.retainFrom(), uint64(cmp.Or(m.settings.MaxBytes, maxRetiredBytes)), m.settings.MaxAge
+		from, limit, maxAge := m.retainFrom(), m.maxRetainedBytes(), m.settings.MaxAge
 		for r.count > 0 && (r.head.run.end() <= from || m.bytes+r.bytes > limit || maxAge > 0 && r.head.run.time < m.now-maxAge) {
 			r.dropOldest()
 		}
@@ -169,7 +182,7 @@ func (m *Machine) trimRetired() {
 
 // forgetUnreadable removes the offsets of messages that are gone from g.acknowledged.
 func (m *Machine) forgetUnreadable(g *consumerGroup) {
-	for len(g.acknowledged) > 0 && g.acknowledged[0].hi <= m.start-m.retired.count {
+	for len(g.acknowledged) > 0 && g.acknowledged[0].hi <= m.firstReadable() {
 		g.acknowledged = g.acknowledged[1:]
 	}
 }
@@ -182,13 +195,15 @@ func (m *Machine) LocateAcknowledged(group string, from uint64) (offset uint64, 
 	if g == nil {
 		return 0, at, false
 	}
-	from = max(from, m.start-m.retired.count)
+	from = max(from, m.firstReadable())
 	first := sort.Search(len(g.acknowledged), func(i int) bool { return g.acknowledged[i].hi > from })
 	for _, s := range g.acknowledged[first:] {
 		offset = max(from, s.lo)
 		if offset < m.start {
 			r := m.retired.index.find(offset).run
-			return offset, LogPosition{r.index, int(r.command), int(r.pos + uint32(offset-r.first)), r.time}, true
+			if offset = max(offset, r.first); offset < min(r.end(), s.hi) {
+				return offset, r.position(offset), true
+			}
 		}
 		offset = m.Next(offset)
 		if offset < s.hi {
@@ -209,11 +224,11 @@ func (m *Machine) appendCheckpointState(dst []byte) []byte {
 		}
 	}
 	r := &m.retired
-	dst = binary.AppendUvarint(dst, r.count)
+	dst = binary.AppendUvarint(dst, m.start-m.firstReadable())
 	if r.count == 0 {
 		return dst
 	}
-	return r.index.appendAfter(r.head.run.append(dst, &offsetRun{}), &r.head)
+	return r.index.appendAfter(r.head.run.append(dst, &offsetRun{first: r.head.run.first}), &r.head, m.start)
 }
 
 func (m *Machine) decodeCheckpointState(d *wire.Decoder) {
@@ -229,9 +244,13 @@ func (m *Machine) decodeCheckpointState(d *wire.Decoder) {
 		}
 	}
 	for run := (offsetRun{first: m.start - d.Limited(m.start)}); run.end() < m.start && !d.Bad; {
+		if m.retired.count > 0 && takeRunsEnd(d) {
+			return
+		}
+		first := run.first
 		n := run.readNext(d.Rest)
 		d.Take(uint64(n))
-		if n == 0 || run.end() > m.start {
+		if n == 0 || run.end() > m.start || m.retired.count == 0 && run.first != first {
 			d.Fail()
 			return
 		}

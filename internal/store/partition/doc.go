@@ -70,6 +70,12 @@
 // and the compaction of the log. If the leader fails, the next leader redelivers the messages whose
 // settlement was not committed.
 //
+// # Relocation
+//
+// If much of the log from Floor on is dead (see LiveBytes), the leader calls PlanRelocation, reads the
+// planned messages with Relocation.Command, and proposes the result. Offsets, order, times and
+// delivery state do not change, and Floor rises.
+//
 // # Delivery rules
 //
 // The files in testdata/scenarios demonstrate these rules step by step.

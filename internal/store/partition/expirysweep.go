@@ -114,7 +114,7 @@ func (d *Dispatcher) sweepExpired(now int64, budget *int) error {
 		s.target, s.nextTarget, s.advanceAt = s.nextTarget, d.m.findSweepEnd(), now+sweepDelay
 	}
 	var leased map[uint64]bool
-	for *budget > 0 && (s.next < s.current.to || s.beginBlock(d.m.start, now)) {
+	for *budget > 0 && (s.next < s.current.to || s.beginBlock(d.m, now)) {
 		if len(s.expired) >= maxSpans {
 			s.retryAt = now + sweepPause
 			return nil
@@ -149,10 +149,9 @@ func (d *Dispatcher) sweepExpired(now int64, budget *int) error {
 	return nil
 }
 
-// beginBlock selects the next block to read, and reports whether there is one. start is the offset
-// of the oldest stored message.
-func (s *expirySweep) beginBlock(start uint64, now int64) bool {
-	s.scanned = max(s.scanned, start)
+// beginBlock selects the next block to read, and reports whether there is one.
+func (s *expirySweep) beginBlock(m *Machine, now int64) bool {
+	s.scanned = m.Next(s.scanned)
 	switch {
 	case len(s.blocks) > 0 && s.blocks[0].due <= now:
 		s.current = s.blocks.pop()

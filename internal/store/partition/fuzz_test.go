@@ -111,11 +111,14 @@ func FuzzSnapshot(f *testing.F) {
 		// Snapshot copies the index bytes, so also test re-encoding them.
 		if start, end := m.Offsets(); start < end {
 			c := m.head
-			encoded := c.run.append(nil, &offsetRun{})
+			encoded := c.run.append(nil, &offsetRun{first: start})
 			for prev := c.run; m.index.next(&c); prev = c.run {
 				encoded = c.run.append(encoded, &prev)
 			}
-			if c.run != m.index.last || c.run.end() != end || !bytes.Equal(encoded, m.appendRuns(nil)) {
+			if c.run.end() < end {
+				encoded = append(encoded, runsEnd)
+			}
+			if c.run != m.index.last || !bytes.Equal(encoded, m.appendRuns(nil)) {
 				t.Fatalf("runs\n%x up to %+v from\n%x", encoded, c.run, data)
 			}
 		}

@@ -26,8 +26,8 @@ type Machine struct {
 	// groups are in ascending order of their ids.
 	groups []*consumerGroup
 	names  map[string]*consumerGroup
-	// removed holds the offsets that were dropped individually by AppendRemove. Every group treats
-	// these offsets as settled. The value of removed.floor always equals the partition's start
+	// removed holds the offsets that were dropped individually, by AppendRemove or a relocation.
+	// Every group treats these offsets as settled. The value of removed.floor always equals the partition's start
 	// offset.
 	removed settledOffsets
 	// accounted holds the offsets of a work queue that a group has processed, dead-lettered or
@@ -52,6 +52,8 @@ type Machine struct {
 	configVersion uint64
 	pool          bitmapBlockPool
 	losses        Losses
+	// longestAddressee is the length of the longest group name in any batch applied since the restore.
+	longestAddressee int
 	// These offsets tell the expiry sweep where to stop. restoredEnd is the end offset of the last
 	// restored snapshot; any message below it may have an expiry time. A message that was stored
 	// after the restore can have an expiry time only if its offset is below expiringEnd.
@@ -157,13 +159,15 @@ func (m *Machine) Applied() uint64 { return m.applied }
 
 // Floor returns the lowest log index that is still needed. Earlier entries may be deleted.
 func (m *Machine) Floor() uint64 {
-	if m.retired.count > 0 {
-		return m.retired.head.run.index
+	floor := m.applied + 1
+	if m.start < m.end {
+		floor, _ = m.index.floor(&m.head)
 	}
-	if m.start == m.end {
-		return m.applied + 1
+	if r := &m.retired; r.count > 0 {
+		retired, _ := r.index.floor(&r.head)
+		floor = min(floor, retired)
 	}
-	return m.head.run.index
+	return floor
 }
 
 // Settings returns the current settings.
@@ -225,7 +229,7 @@ func (m *Machine) Locate(offset uint64) (LogPosition, bool) {
 		c := m.index.find(offset)
 		r = &c.run
 	}
-	return LogPosition{r.index, int(r.command), int(r.pos + uint32(offset-r.first)), r.time}, true
+	return r.position(offset), true
 }
 
 // BytesBetween returns the encoded size of the stored messages at the offsets [from, to). The
@@ -236,7 +240,7 @@ func (m *Machine) BytesBetween(from, to uint64) (bytes uint64) {
 	if from >= min(to, m.end) {
 		return 0
 	}
-	for c, ok := m.index.find(from), true; ok && c.run.first < to; ok = m.index.next(&c) {
+	for c, ok := m.index.find(from), true; ok && c.run.first < to && c.run.end() > from; ok = m.index.next(&c) {
 		bytes += c.run.bytes
 	}
 	return bytes
@@ -253,7 +257,7 @@ func (m *Machine) Resolve(f StartPosition) uint64 {
 		if m.start == m.end || int64(f.Value) <= m.head.run.time {
 			return m.start
 		}
-		return m.index.findByTime(int64(f.Value), m.start)
+		return m.index.findByTime(int64(f.Value), m.start, m.end)
 	}
 	return m.start
 }

@@ -112,7 +112,7 @@ func TestSnapshotOfManyPages(t *testing.T) {
 		for _, r := range list {
 			if r.end() > to {
 				gone := uint32(max(to, r.first) - r.first)
-				r.count, r.pos = r.count-gone, r.pos+gone
+				r.first, r.count, r.pos = r.first+uint64(gone), r.count-gone, r.pos+gone
 				told, prev = r.append(told, &prev), r
 			}
 		}

@@ -1,14 +1,13 @@
 package partition
 
 import (
-	"cmp"
 	"math"
 	"slices"
 )
 
-// A message is pending until every consumer group has settled it. The log can be truncated only up
-// to the oldest pending message, so settled messages stay in the log while an older message is
-// delayed, leased or retried. The code in this file excludes such settled messages from MaxBytes.
+// A message is pending until every consumer group has settled it. Settled messages behind a pending
+// one stay in the log until a relocation forgets them. The code in this file excludes them from
+// MaxBytes.
 
 // pendingState tracks the messages that are stored but no longer pending. It is derived from the
 // groups and the index, so it is not part of a snapshot.
@@ -17,18 +16,6 @@ type pendingState struct {
 	settledBytes uint64         // size of the settled messages that are still stored
 	location     messageLocation
 }
-
-// With the overflow policy Reject, the total stored size, including settled messages, is also
-// limited. The partition rejects messages that would take that size above
-//
-//	MaxBytes + max(settledFactor*MaxBytes, minSettledBytes)
-//
-// Without this limit, one delayed message would let a publisher fill the disk.
-// Settings.MaxStoredBytes replaces it, and also applies with DropOldest.
-const (
-	settledFactor   = 4
-	minSettledBytes = 1 << 30
-)
 
 // tracksPending reports whether only pending messages count against MaxBytes. That is the case
 // under RetainWork.
@@ -49,8 +36,7 @@ func (m *Machine) freeBytes() int64 {
 	if limit == 0 {
 		return math.MaxInt64
 	}
-	stored := cmp.Or(m.settings.MaxStoredBytes, limit+max(settledFactor*limit, minSettledBytes))
-	return min(limit-int64(m.PendingBytes()), stored-int64(m.bytes))
+	return limit - int64(m.PendingBytes())
 }
 
 // holds reports whether g keeps messages pending until it has settled them. A consumer group always
@@ -149,6 +135,9 @@ func (m *Machine) sizeOf(lo, hi uint64) (bytes uint64) {
 			r = m.locate(&m.pending.location, lo)
 		}
 		to := min(hi, r.end())
+		if lo = max(lo, r.first); lo >= to {
+			break // the rest is a gap
+		}
 		bytes += r.bytesBefore(to) - r.bytesBefore(lo)
 		lo = to
 	}

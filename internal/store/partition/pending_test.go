@@ -71,27 +71,11 @@ func TestSnapshotEncodingIsStable(t *testing.T) {
 	r.group("a")
 	r.publish(sized(10), sized(1000), sized(1000))
 	r.settleRange("a", causeSettled, 1, 2)
-	const accountedSection = "0400010101" // data has no optional section
-	want(t, "written", hex.EncodeToString(r.m.Snapshot(nil)), hex.EncodeToString(data[:len(data)-1])+accountedSection)
+	const sections = "240001010103" // data has no optional section
+	want(t, "written", hex.EncodeToString(r.m.Snapshot(nil)), hex.EncodeToString(data[:len(data)-1])+sections)
 	m := New()
 	want(t, "restored", m.Restore(5, data), nil)
 	want(t, "bytes", [2]uint64{m.Bytes(), m.PendingBytes()}, [2]uint64{2024, 1019})
-}
-
-func TestSettledBytesAreBoundedWithReject(t *testing.T) {
-	r := newRig(t, Settings{MaxBytes: 5 << 20})
-	r.group("a")
-	r.publish(sized(10))
-	r.publish(sized(1 << 20))
-	batch, stored := r.log[len(r.log)-1], uint64(1)
-	for ; stored < 2000; stored++ {
-		if r.settleRange("a", causeSettled, stored, stored+1); r.apply(batch).Outcomes != nil {
-			break
-		}
-	}
-	want(t, "MiB stored", stored, 1024+4)
-	r.settleRange("a", causeSettled, 0, 1)
-	want(t, "after the head is settled", r.apply(batch).Outcomes, nil)
 }
 
 func TestLosses(t *testing.T) {

@@ -80,25 +80,32 @@ func (d *Dispatcher) read(p *messageLocation, offset uint64, msg *Message) (time
 	if p.index == b.index && p.run == b.run && p.pos > b.pos && p.pos <= pos {
 		b.pos, b.at = p.pos, p.at
 	}
-	for ; b.pos < pos; b.pos++ {
-		_, _, n, ok := frame(b.data[b.at:])
-		if !ok {
-			return 0, errUnreadableMessage(offset, r)
-		}
-		b.at += n
-	}
-	n, ok := msg.decode(b.data[b.at:], b.info.time)
-	if !ok {
+	if !b.decode(pos, msg) {
 		return 0, errUnreadableMessage(offset, r)
 	}
-	msg.Group = b.info.group
-	b.pos++
-	b.at += n
 	p.index = b.index
 	p.run = b.run
 	p.pos = b.pos
 	p.at = b.at
 	return r.time, nil
+}
+
+// decode decodes the message at a position that is not before b.pos, and advances past it. It
+// returns false if the batch is malformed.
+func (b *lastReadBatch) decode(pos uint32, msg *Message) bool {
+	for ; b.pos < pos; b.pos++ {
+		_, _, n, ok := frame(b.data[b.at:])
+		if !ok {
+			return false
+		}
+		b.at += n
+	}
+	n, ok := msg.decode(b.data[b.at:], b.info.time)
+	if ok {
+		msg.Group = b.info.group
+		b.pos, b.at = b.pos+1, b.at+n
+	}
+	return ok
 }
 
 func errUnreadableMessage(offset uint64, r *offsetRun) error {

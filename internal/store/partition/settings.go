@@ -98,10 +98,6 @@ type Settings struct {
 	// certificates, because the partition may miss their successors.
 	BirthScope int64
 
-	// MaxStoredBytes limits the stored messages, including settled ones, under RetainWork. If it is
-	// 0, see freeBytes.
-	MaxStoredBytes int64
-
 	// Paused stops deliveries. Publishing is not affected.
 	Paused bool
 
@@ -149,7 +145,7 @@ func (s *Settings) Check() error {
 func (s *Settings) numbers() []*int64 {
 	return []*int64{
 		&s.MaxAge, &s.MaxBytes, &s.MaxDepth, &s.MaxMessageSize, &s.Lease, &s.MaxDeliveries, &s.Backoff, &s.BackoffMax,
-		&s.DedupWindow, &s.DedupLimit, &s.MaxGroups, &s.BirthScope, &s.MaxStoredBytes,
+		&s.DedupWindow, &s.DedupLimit, &s.MaxGroups, &s.BirthScope,
 	}
 }
 

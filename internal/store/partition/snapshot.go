@@ -148,7 +148,7 @@ func (m *Machine) appendRuns(dst []byte) []byte {
 	r := m.head.run
 	r.trim(m.start)
 	dst = r.append(dst, &offsetRun{first: m.start})
-	return m.index.appendAfter(dst, &m.head)
+	return m.index.appendAfter(dst, &m.head, m.end)
 }
 
 func (g *consumerGroup) append(dst []byte, end uint64) []byte {
@@ -194,9 +194,10 @@ func (m *Machine) Restore(index uint64, data []byte) error {
 		if version == 0 {
 			return ErrSnapshot
 		}
-		fresh.decode(&d)
+		indexed := fresh.decode(&d)
 		fresh.origins.decode(&d, fresh.end)
 		fresh.removed.decode(&d, fresh)
+		d.Check(indexed >= fresh.Messages())
 		fresh.checkRemoved(&d)
 		for _, g := range fresh.groups {
 			g.active = fresh.now - d.Number()
@@ -217,7 +218,8 @@ func (m *Machine) Restore(index uint64, data []byte) error {
 	return nil
 }
 
-func (m *Machine) decode(d *wire.Decoder) {
+// decode decodes a snapshot up to its origins, and returns the result of decodeRuns.
+func (m *Machine) decode(d *wire.Decoder) (indexed uint64) {
 	m.settings.decode(d)
 	m.now, m.start = d.Number(), uint64(d.Number())
 	messages := uint64(d.Number())
@@ -226,7 +228,7 @@ func (m *Machine) decode(d *wire.Decoder) {
 	if m.now > maxTime || m.start > maxSetting || messages > maxSetting || m.nextID == 0 {
 		d.Fail()
 	}
-	m.decodeRuns(d, messages)
+	indexed = m.decodeRuns(d, messages)
 	for n := d.Count(8 + int(countedCauses)); n > 0 && !d.Bad; n-- {
 		g := &consumerGroup{}
 		g.decode(d, m)
@@ -243,14 +245,23 @@ func (m *Machine) decode(d *wire.Decoder) {
 		last += d.Number()
 		if _, known := m.dedup.find(id); known || last < 0 || last > m.now || offset >= m.end || id == (DedupID{}) {
 			d.Fail()
-			return
+			break
 		}
 		m.dedup.add(id, offset, last)
 	}
+	return indexed
 }
 
-// checkRemoved fails the decoder unless every group has settled every removed message.
+// checkRemoved fails the decoder unless every group has settled every removed message, and the gaps
+// in the index hold only removed messages.
 func (m *Machine) checkRemoved(d *wire.Decoder) {
+	if m.removed.n > 0 && !d.Bad {
+		end := m.head.run.end()
+		for c := m.head; m.index.next(&c); end = c.run.end() {
+			d.Check(m.removed.next(end, c.run.first, false) >= c.run.first)
+		}
+		d.Check(m.removed.next(end, m.end, false) >= m.end)
+	}
 	for at := m.removed.next(m.start, m.end, true); at < m.end && !d.Bad; {
 		to := m.removed.next(at, m.end, false)
 		for _, g := range m.groups {
@@ -263,35 +274,45 @@ func (m *Machine) checkRemoved(d *wire.Decoder) {
 }
 
 // decodeRuns validates the encoded offset index and copies its bytes into memory, one page at a
-// time.
-func (m *Machine) decodeRuns(d *wire.Decoder, messages uint64) {
+// time. It returns the number of messages in the runs.
+func (m *Machine) decodeRuns(d *wire.Decoder, messages uint64) (indexed uint64) {
 	x := &m.index
 	x.reset(m.start)
 	m.end = m.start // the partition stays empty until the whole index is decoded
 	end := m.start + messages
-	for r := &x.last; r.end() < end && !d.Bad; {
+	for r := &x.last; r.end() < end && !d.Bad && !(r.count > 0 && takeRunsEnd(d)); {
 		p, used := x.grow(), 0
-		for r.end() < end && used+maxRun <= pageSize {
+		for r.end() < end && used+maxRun <= pageSize && !(used > 0 && isRunsEnd(d.Rest[used:])) {
+			prev := *r
 			n := r.readNext(d.Rest[used:])
-			if n == 0 || r.end() > end || r.time > m.now {
+			if n == 0 || r.end() > end || r.time > m.now || prev.count == 0 && r.first != m.start {
 				d.Fail()
-				return
+				return 0
+			}
+			if r.index < prev.index {
+				x.descents = append(x.descents, descent{r.first, r.index})
 			}
 			used += n
-			m.bytes += r.bytes
+			m.bytes, indexed = m.bytes+r.bytes, indexed+uint64(r.count)
 		}
 		p.used = uint16(copy(p.data[:], d.Take(uint64(used))))
 	}
 	if messages > 0 && !d.Bad {
 		m.head, m.end = x.find(m.start), end
 	}
+	return indexed
 }
+
+func isRunsEnd(b []byte) bool { return len(b) > 0 && b[0] == runsEnd }
+
+// takeRunsEnd reads runsEnd if it comes next, and reports whether it did.
+func takeRunsEnd(d *wire.Decoder) bool { return isRunsEnd(d.Rest) && d.Byte() == runsEnd }
 
 // readNext decodes the run at the start of b, which is the run that follows r, and stores the
 // result in r. Unlike decode, it validates b. It returns the encoded length, or 0 if b does not
 // start with a valid run.
 func (r *offsetRun) readNext(b []byte) int {
-	if len(b) == 0 || b[0]&^(runMany|runApart|runInner) != 0 {
+	if len(b) == 0 || b[0]&^(runMany|runApart|runInner|runGap|runBack) != 0 {
 		return 0
 	}
 	flags, at, bad := b[0], 1, false
@@ -311,7 +332,10 @@ func (r *offsetRun) readNext(b []byte) int {
 		at, bad = at+n, bad || n == 0
 		return v
 	}
-	var count, apart, command, pos uint64 = 1, 1, 0, 0
+	var gap, count, apart, command, pos uint64 = 0, 1, 1, 0, 0
+	if flags&runGap != 0 {
+		gap = next()
+	}
 	if flags&runMany != 0 {
 		count = next()
 	}
@@ -325,15 +349,22 @@ func (r *offsetRun) readNext(b []byte) int {
 	switch {
 	case bad, count == 0, count > MaxBatch, pos > MaxBatch-count, command > math.MaxUint32, bytes > maxSetting:
 		return 0
-	case flags&runMany != 0 && count == 1, flags&runInner != 0 && pos == 0, flags&runApart != 0 && apart == 1 && command == 0:
+	case flags&runMany != 0 && count == 1, flags&runInner != 0 && pos == 0, flags&runGap != 0 && gap == 0:
 		return 0
-	case apart > maxSetting, r.index > maxSetting, later > maxTime:
+	case flags&(runApart|runBack) == runBack, flags&(runApart|runBack) == runApart && apart == 1 && command == 0:
 		return 0
-	case apart == 0 && (command < uint64(r.command) || command == uint64(r.command) && pos < uint64(r.pos)+uint64(r.count)):
-		return 0 // these messages do not come after the previous ones in the log
+	case apart > maxSetting, gap > maxSetting, r.index > maxSetting, later > maxTime, flags&runBack != 0 && apart > r.index:
+		return 0
 	}
-	r.first, r.count, r.index, r.command, r.pos = r.end(), uint32(count), r.index+apart, uint32(command), uint32(pos)
+	prev := *r
+	if flags&runBack != 0 {
+		apart = -apart
+	}
+	r.first, r.count, r.index, r.command, r.pos = r.end()+gap, uint32(count), r.index+apart, uint32(command), uint32(pos)
 	r.time, r.bytes = r.time+int64(later), bytes
+	if r.isBefore(&prev) != (flags&runBack != 0) {
+		return 0
+	}
 	return at
 }
 

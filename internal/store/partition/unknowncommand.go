@@ -13,7 +13,8 @@ func usesUnknownEncoding(command []byte) bool {
 	var unknown bool
 	switch command[1] {
 	case kindAppend:
-		return d.Byte()&^knownBatchFlags != 0 || d.Byte() != 0
+		d.Byte() // all flags in this byte are defined
+		return d.Byte() != 0
 	case kindConfigure:
 		return Retention(d.Byte()) > RetainLog || OverflowPolicy(d.Byte()) > DropOldest || DispatchMode(d.Byte()) > Random ||
 			d.Byte()&^(settingDeadLetters|settingPaused) != 0

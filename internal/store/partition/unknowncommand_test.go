@@ -7,12 +7,8 @@ import (
 
 // ErrUnknown stops a replica, so it must cover every extension of a command and no invalid input.
 func TestExtendedCommandsAreUnknown(t *testing.T) {
-	batch := func(flags, reserved byte) []byte {
-		return append([]byte{commandVersion, kindAppend, flags, reserved}, make([]byte, 32)...)
-	}
 	for name, command := range map[string][]byte{
-		"batch flag":          batch(0x80, 0),
-		"batch reserved byte": batch(0, 1),
+		"batch reserved byte": append([]byte{commandVersion, kindAppend, 0, 1}, make([]byte, 32)...),
 		"settle cause":        {commandVersion, kindSettle, 0, 1, 1, byte(causes), 1, 0, 1},
 		"settle field":        {commandVersion, kindSettle, 0, 1, 1, 0, 1, 0, 1, 7},
 		"group type":          {commandVersion, kindCreateGroup, 2, 1, 'g', 0, 0, 0},

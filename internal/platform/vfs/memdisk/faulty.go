@@ -115,6 +115,18 @@ func (f *Faulty) SetCapacity(n int64) {
 	f.r.mu.capacity = n
 }
 
+// Charge counts n more bytes against the capacity, or fewer if n is negative, for files that
+// another file system keeps on the same disk. It returns vfs.ErrNoSpace if they do not fit. Crash
+// does not carry the charges over.
+func (f *Faulty) Charge(n int64) error { return f.r.reserveSpace(n) }
+
+// Used returns the total size of all files and charges, in bytes.
+func (f *Faulty) Used() int64 {
+	f.r.mu.Lock()
+	defer f.r.mu.Unlock()
+	return f.r.mu.used
+}
+
 // Exhaust turns the simulation of file descriptor exhaustion on or off. While it is on, opening a
 // file or directory fails with ErrExhausted.
 func (f *Faulty) Exhaust(on bool) {
