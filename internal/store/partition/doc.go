@@ -95,7 +95,7 @@
 //   - A message that does not match a group's filter is settled for that group when it is stored,
 //     so a slow group does not retain messages that it will never receive. Non-matching messages
 //     that predate the group, and expired messages, are settled when the dispatcher reaches them.
-//     In a work queue with a size limit, expired messages are removed even if the dispatcher never
+//     In a work queue, expired messages are removed even if the dispatcher never
 //     reaches them.
 //   - A change of a group's filter removes its members. In a work queue, the group's backlog
 //     outside the new filter is dead-lettered.

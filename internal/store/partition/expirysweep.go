@@ -7,9 +7,9 @@ import (
 )
 
 // The dispatcher notices that a message has expired only when it is about to deliver the message.
-// Without a consumer, expired messages would therefore fill a work queue [MQTT-3.3.2-5]. In a queue
-// with a size limit, the leader also scans the backlog for expired messages and removes them with a
-// replicated command. This scan is called the sweep.
+// Without a consumer, expired messages would therefore fill a work queue [MQTT-3.3.2-5]. The leader
+// therefore also scans the backlog for expired messages and removes them with a replicated command.
+// This scan is called the sweep.
 //
 // The sweep reads the backlog once, in blocks of sweepBlockSize offsets, and stores only the
 // earliest expiry time of each block. When that time arrives, it reads the block again. The sweep
@@ -70,17 +70,9 @@ func (m *Machine) noteExpiry(b []byte, count uint32) {
 }
 
 // findSweepEnd returns the offset at which the sweep can stop, or 0 if the queue needs no sweep.
-//
-// A snapshot does not record whether its messages have expiry times, so the sweep can find out only
-// by reading every restored message. findSweepEnd therefore extends the sweep to the restored
-// messages only once the partition is half full.
 func (m *Machine) findSweepEnd() uint64 {
-	s := &m.settings
-	switch {
-	case s.Retention != RetainWork || s.MaxDepth == 0 && s.MaxBytes == 0:
+	if m.settings.Retention != RetainWork {
 		return 0
-	case m.restoredEnd > max(m.start, m.expiringEnd) && m.HalfFull():
-		return m.restoredEnd
 	}
 	return m.expiringEnd
 }

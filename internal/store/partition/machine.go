@@ -43,6 +43,8 @@ type Machine struct {
 	pending pendingState
 	retired retiredMessages
 	births  births.Index // see indexBirths
+	// expiringEnd tells the expiry sweep where to stop: no message from this offset on expires.
+	expiringEnd uint64
 
 	// The remaining fields are not part of a snapshot.
 	applied uint64 // log index of the last applied entry
@@ -54,10 +56,6 @@ type Machine struct {
 	losses        Losses
 	// longestAddressee is the length of the longest group name in any batch applied since the restore.
 	longestAddressee int
-	// These offsets tell the expiry sweep where to stop. restoredEnd is the end offset of the last
-	// restored snapshot; any message below it may have an expiry time. A message that was stored
-	// after the restore can have an expiry time only if its offset is below expiringEnd.
-	expiringEnd, restoredEnd uint64
 }
 
 // New returns the Machine of an empty partition with no limits.

@@ -60,6 +60,7 @@ const (
 	sectionAccounted
 	sectionFilterChanges
 	sectionFailures
+	sectionLasting // the number of newest messages that have no expiry time
 )
 
 // sections returns the flags of the optional sections that the state needs.
@@ -69,6 +70,9 @@ func (m *Machine) sections() (flags byte) {
 	}
 	if m.births.Bytes() > 0 {
 		flags |= sectionBirths
+	}
+	if m.countLasting() > 0 {
+		flags |= sectionLasting
 	}
 	if m.accounted.floor > m.start || m.accounted.n > 0 {
 		flags |= sectionAccounted
@@ -83,6 +87,8 @@ func (m *Machine) sections() (flags byte) {
 	}
 	return flags
 }
+
+func (m *Machine) countLasting() uint64 { return m.end - max(m.start, m.expiringEnd) }
 
 func (m *Machine) appendSections(dst []byte) []byte {
 	flags := m.sections()
@@ -105,6 +111,9 @@ func (m *Machine) appendSections(dst []byte) []byte {
 		for _, g := range m.groups {
 			dst = g.failures.append(dst, slices.Sorted(maps.Keys(g.failures)))
 		}
+	}
+	if flags&sectionLasting != 0 {
+		dst = binary.AppendUvarint(dst, m.countLasting())
 	}
 	return dst
 }
@@ -134,6 +143,9 @@ func (m *Machine) decodeSections(d *wire.Decoder) {
 				g.failures.put(offset, f)
 			})
 		}
+	}
+	if m.expiringEnd = m.end; flags&sectionLasting != 0 {
+		m.expiringEnd -= d.Limited(m.end - m.start)
 	}
 	d.Check(flags == m.sections())
 }
@@ -212,7 +224,7 @@ func (m *Machine) Restore(index uint64, data []byte) error {
 		}
 		fresh.recountPending()
 	}
-	fresh.applied, fresh.restoredEnd = index, fresh.end
+	fresh.applied = index
 	fresh.configVersion = m.configVersion + 1
 	*m = *fresh
 	return nil
