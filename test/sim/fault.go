@@ -39,7 +39,7 @@ const (
 	majorityRestart // all nodes lose power, and one stays down until the others are ready
 
 	lowDisk          // free space is below storage.min_free, but writes succeed
-	fullDisk         // no file on the log's disk can grow
+	fullDisk         // no file can grow
 	stalledConsumers // queue consumers stop acknowledging, so that queues fill up
 	reload           // the node reloads its settings with different limits
 

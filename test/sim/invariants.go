@@ -65,6 +65,9 @@ const (
 	// connected. That applies to the retained status on every node, and to the last one that a
 	// subscriber, a persistent session and a queue have received.
 	rulePresence = "presence"
+	// ruleSpace: without further writes, the files of a node shrink to three times its live data
+	// plus spaceAllowance within reclaimTime. A node whose disk was full then accepts publishes.
+	ruleSpace = "space"
 )
 
 // checkAnswers checks ruleAnswer. It is called answerTime after the last fault.

@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	pebblefs "github.com/cockroachdb/pebble/v2/vfs"
@@ -43,9 +44,10 @@ type Machine struct {
 	boots     int
 	low, full int // number of lowDisk and fullDisk faults in progress
 	reloads   int
-	file      string // a key of editedFiles, or ""
-	damaged   bool   // a fault has flipped bits on the disks
-	rebuilt   bool   // the node has quarantined its data; set by checkDamage
+	file      string       // a key of editedFiles, or ""
+	damaged   bool         // a fault has flipped bits on the disks
+	rebuilt   bool         // the node has quarantined its data; set by checkDamage
+	hasExited *atomic.Bool // see sharedDisk
 	process   *Process
 	node      *node.Node // nil while the node is down
 }
@@ -101,6 +103,9 @@ func (m *Machine) loadConfig(more ...string) (*config.Config, error) {
 	if q := m.plan.Sequence; q != nil {
 		settings = append(settings, q.listSettings(m)...)
 	}
+	if len(m.plan.Fills) > 0 {
+		settings = append(settings, fillSettings...)
+	}
 	var flags []config.Flag
 	for _, s := range slices.Concat(settings, m.plan.Settings, more) {
 		key, value, _ := strings.Cut(s, "=")
@@ -116,8 +121,10 @@ func (m *Machine) Start(ctx context.Context) error {
 		return err
 	}
 	m.mu.Lock()
-	process, disk := m.net.Run(m.addr), storage.Disk{Log: m.logs, State: m.state, Segment: cmp.Or(m.plan.SegmentSize, 1<<20)}
+	m.hasExited = new(atomic.Bool)
+	process, disk := m.net.Run(m.addr), storage.Disk{Log: m.logs, State: m.tables(), Segment: cmp.Or(m.plan.SegmentSize, 1<<20)}
 	m.logs.Watch(m.delayWrite)
+	m.applyCapacity()
 	m.mu.Unlock()
 	options := []node.Option{node.WithNetworkAndClock(process, m.clock()), node.OnDisk(disk)}
 	if m.plan.SmallTurns {
@@ -136,6 +143,9 @@ func (m *Machine) Start(ctx context.Context) error {
 	m.mu.Unlock()
 	return nil
 }
+
+// tables returns the file system of the session store. The caller holds mu.
+func (m *Machine) tables() sharedDisk { return sharedDisk{m.state, m.logs, m.hasExited} }
 
 // processNumber identifies the node's goroutines; see setProcess.
 func (m *Machine) processNumber() int { return 1 + slices.Index(m.all, m) }
@@ -218,6 +228,9 @@ func (m *Machine) failNextSync() {
 // storage.min_free, but larger than the data that a simulation writes.
 const lowCapacity = 200 << 20
 
+// unlimitedCapacity is the size of a disk without a fault.
+const unlimitedCapacity = math.MaxInt64 / 2
+
 // limitSpace starts or ends a lowDisk or fullDisk fault. Pass 1 to start the fault and -1 to end
 // it. The fault persists across restarts.
 func (m *Machine) limitSpace(kind faultKind, by int) {
@@ -228,13 +241,20 @@ func (m *Machine) limitSpace(kind faultKind, by int) {
 	} else {
 		m.low += by
 	}
+	m.applyCapacity()
+}
+
+// applyCapacity sets the size of the disk. The caller holds mu.
+func (m *Machine) applyCapacity() {
 	switch {
 	case m.full > 0:
 		m.logs.SetCapacity(0)
 	case m.low > 0:
 		m.logs.SetCapacity(lowCapacity)
+	case len(m.plan.Fills) > 0:
+		m.logs.SetCapacity(smallCapacity)
 	default:
-		m.logs.SetCapacity(math.MaxInt64 / 2)
+		m.logs.SetCapacity(unlimitedCapacity)
 	}
 }
 
@@ -274,6 +294,15 @@ func (m *Machine) Stop(ctx context.Context) error {
 	}
 	err := n.Stop(ctx)
 	p.Kill()
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	// A session store that cannot write stays open until the process exits.
+	if lock, err := m.state.Lock(stateDir + "/LOCK"); err == nil {
+		_ = lock.Close() // cannot fail
+	} else {
+		m.state = m.state.CrashClone(pebblefs.CrashCloneCfg{UnsyncedDataPercent: 100, RNG: m.rng})
+		m.hasExited.Store(true)
+	}
 	return err
 }
 
@@ -287,6 +316,8 @@ func (m *Machine) Kill() {
 	state := m.state.CrashClone(pebblefs.CrashCloneCfg{UnsyncedDataPercent: 50 * m.rng.IntN(3), RNG: m.rng})
 	m.logs.CutPower(1)
 	m.logs, m.state, m.up = m.logs.Crash(), state, time.Now()
+	m.hasExited.Store(true)
+	m.tables().chargeExisting()
 	m.boots++
 	m.mu.Unlock()
 	p.Kill()

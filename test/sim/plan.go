@@ -18,6 +18,8 @@ type Plan struct {
 	Faults  []Fault
 	// Sequence, if it is not nil, replaces the clients and faults, and the model checks the run.
 	Sequence *Sequence
+	// Fills, if there are any, replace the clients and faults, and run on small disks.
+	Fills []Fill
 
 	History     bool // enables message history
 	HistoryRate int  // history.max_rate in bytes per second; 0 means the default
@@ -85,6 +87,9 @@ const topics = 2
 func Make(seed uint64) *Plan {
 	if seed >= firstSequenceSeed {
 		return generateSequence(seed)
+	}
+	if seed >= firstSpaceSeed {
+		return planFills(seed)
 	}
 	if seed >= firstCombinedSeed {
 		return combineFeatures(seed)
@@ -165,6 +170,7 @@ const (
 	firstDamageSeed          = 80_000_000
 	firstAccessSeed          = 90_000_000
 	firstRaceSeed            = 100_000_000
+	firstSpaceSeed           = 110_000_000
 	firstSequenceSeed        = 200_000_000
 )
 
@@ -278,6 +284,9 @@ func (p *Plan) String() string {
 	fmt.Fprintf(&b, "            %d nodes (standalone: %t) with %s\n", p.Nodes, p.Standalone, strings.Join(append(p.listSettings(), p.Settings...), " "))
 	for _, one := range p.Clients {
 		fmt.Fprintf(&b, "            %v\n", one)
+	}
+	for _, f := range p.Fills {
+		fmt.Fprintf(&b, "            %s\n", formatFields(f))
 	}
 	if p.Sequence != nil {
 		b.WriteString(p.Sequence.String())

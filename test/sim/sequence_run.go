@@ -447,6 +447,7 @@ func (r *sequenceRun) awaitIdle() {
 	if r.HasLedger {
 		r.checkSettings()
 	}
+	r.checkSpace(0) // the messages of a sequence are far smaller than the allowance
 	r.mu.Lock()
 	// Retries can outlast idleTime, but an idle cluster must have stored each failure.
 	for end := time.Now().Add(answerTime); time.Since(r.failedAt) < storeTime && time.Now().Before(end); {

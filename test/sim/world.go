@@ -87,6 +87,8 @@ func (p *Plan) Run(log *slog.Logger) *RunReport {
 	var awaitClients func()
 	if p.Sequence != nil {
 		awaitClients = w.runSequence()
+	} else if len(p.Fills) > 0 {
+		awaitClients = w.runFills()
 	} else {
 		awaitClients = w.runClients(hush)
 	}
@@ -147,6 +149,7 @@ func (w *World) runClients(hush func()) (wait func()) {
 	}
 	w.forEachNode(w.checkDamage)
 	w.checkInvariants()
+	w.checkSpace(w.boundLiveBytes())
 	return people.Wait
 }
 

@@ -1,0 +1,105 @@
+package sim
+
+import (
+	"path"
+	"sync/atomic"
+	"syscall"
+
+	pebblefs "github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/millrace-mq/millrace/internal/platform/vfs/memdisk"
+)
+
+// sharedDisk is the file system of the session store. Its files use the space of the log's disk.
+type sharedDisk struct {
+	*pebblefs.MemFS
+	logs *memdisk.Faulty
+	// hasExited is set when the process has ended. Its goroutines then write to files that no longer
+	// exist, until they exit too.
+	hasExited *atomic.Bool
+}
+
+// charge is like memdisk.Faulty.Charge.
+func (d sharedDisk) charge(bytes int64) error {
+	if !d.hasExited.Load() && d.logs.Charge(bytes) != nil {
+		return syscall.ENOSPC
+	}
+	return nil
+}
+
+// sizeOf returns the size of a file, or of all files below a directory.
+func (d sharedDisk) sizeOf(name string) (bytes int64) {
+	info, err := d.Stat(name)
+	if err != nil {
+		return 0
+	}
+	if !info.IsDir() {
+		return info.Size()
+	}
+	names, _ := d.List(name) // it exists
+	for _, child := range names {
+		bytes += d.sizeOf(path.Join(name, child))
+	}
+	return bytes
+}
+
+// chargeExisting charges the files that have survived a power loss, even if the disk is full.
+func (d sharedDisk) chargeExisting() {
+	space, _ := d.logs.Space("") // the disk has power
+	d.logs.SetCapacity(unlimitedCapacity)
+	_ = d.logs.Charge(d.sizeOf("/"))
+	d.logs.SetCapacity(space.Total)
+}
+
+// replacing runs an operation that removes or overwrites a file, and frees that file's space.
+func (d sharedDisk) replacing(name string, operation func() error) error {
+	size, err := d.sizeOf(name), operation()
+	if err == nil {
+		_ = d.charge(-size) // cannot fail
+	}
+	return err
+}
+
+func (d sharedDisk) Create(name string, c pebblefs.DiskWriteCategory) (f pebblefs.File, err error) {
+	err = d.replacing(name, func() error {
+		f, err = d.MemFS.Create(name, c)
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	return chargedFile{f, d}, nil
+}
+
+func (d sharedDisk) Remove(name string) error {
+	return d.replacing(name, func() error { return d.MemFS.Remove(name) })
+}
+
+func (d sharedDisk) RemoveAll(name string) error {
+	return d.replacing(name, func() error { return d.MemFS.RemoveAll(name) })
+}
+
+func (d sharedDisk) Rename(from, to string) error {
+	return d.replacing(to, func() error { return d.MemFS.Rename(from, to) })
+}
+
+// Link charges the file a second time, because removing either name frees its size.
+func (d sharedDisk) Link(from, to string) error {
+	if err := d.charge(d.sizeOf(from)); err != nil {
+		return err
+	}
+	return d.MemFS.Link(from, to)
+}
+
+// chargedFile is a file of a sharedDisk. Pebble only appends to its files.
+type chargedFile struct {
+	pebblefs.File
+	disk sharedDisk
+}
+
+func (f chargedFile) Write(b []byte) (int, error) {
+	if err := f.disk.charge(int64(len(b))); err != nil {
+		return 0, err
+	}
+	return f.File.Write(b)
+}
