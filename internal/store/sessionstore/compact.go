@@ -170,6 +170,7 @@ func (s *Store) Reclaim(ctx context.Context, isQuiet, isFull bool) (hasMore bool
 		hasMore bool
 		err     error
 	}
+	s.isDiskFull.Store(isFull)
 	done := make(chan result, 1)
 	s.writers.Go(func() { // exits after one pass, which blocks while the disk has no space at all
 		hasMore, err := s.reclaim(ctx, isQuiet, isFull)

@@ -149,7 +149,16 @@ func (s *Store) Import(shard int, from io.Reader) error {
 		return err
 	}
 	w := &snapshotImport{store: s, shard: byte(shard)}
-	err := w.read(bufio.NewReaderSize(from, 64<<10))
+	var err error
+	if s.isDiskFull.Load() {
+		err = w.openBase()
+	}
+	if err == nil {
+		err = w.read(bufio.NewReaderSize(from, 64<<10))
+	}
+	if w.base != nil {
+		err = errors.Join(err, w.base.Close())
+	}
 	if err == nil {
 		err = w.ingest()
 	}
@@ -172,6 +181,62 @@ type snapshotImport struct {
 	names []string
 	table *sstable.Writer // table being written, or nil
 	size  int             // bytes of keys and values in table
+
+	// base, if it is not nil, reads the shard as of the log entry at baseIndex. The tables then hold
+	// only the differences from that state, because a full disk has no room for a second copy.
+	base      *pebble.Iterator
+	baseIndex uint64
+}
+
+// openBase makes the import write only the differences from the current state.
+func (i *snapshotImport) openBase() (err error) {
+	s := i.store
+	if err := s.WriteShard(int(i.shard)); err != nil {
+		return err
+	}
+	s.write.Lock()
+	defer s.write.Unlock()
+	i.baseIndex = s.machines[i.shard].written
+	if i.base, err = s.db.NewIter(&pebble.IterOptions{LowerBound: []byte{i.shard}, UpperBound: []byte{i.shard + 1}}); err == nil {
+		i.base.First()
+	}
+	return err
+}
+
+// deleteBaseBefore deletes the records of the base up to a key, or all that are left if key is nil.
+func (i *snapshotImport) deleteBaseBefore(key []byte) error {
+	for ; i.base.Valid() && (key == nil || bytes.Compare(i.base.Key(), key) < 0); i.base.Next() {
+		absent := i.base.Key()
+		if err := i.write(len(absent), func() error { return i.table.Delete(absent) }); err != nil {
+			return err
+		}
+	}
+	return i.base.Error()
+}
+
+// set adds a record to the tables, unless the base has it.
+func (i *snapshotImport) set(key, value []byte) error {
+	replaces := false
+	if i.base != nil {
+		if err := i.deleteBaseBefore(key); err != nil {
+			return err
+		}
+		if replaces = i.base.Valid() && bytes.Equal(i.base.Key(), key); replaces {
+			old, err := i.base.ValueAndErr()
+			isSame := bytes.Equal(old, value)
+			if i.base.Next(); err != nil || isSame {
+				return err
+			}
+		}
+	}
+	return i.write(len(key)+len(value), func() error {
+		if replaces { // Machine.removeOnce must find only one value
+			if err := i.table.DeleteRange(key, append(key[:len(key):len(key)], 0)); err != nil {
+				return err
+			}
+		}
+		return i.table.Set(key, value)
+	})
 }
 
 // read validates the whole stream and writes its records to tables.
@@ -197,6 +262,11 @@ func (i *snapshotImport) read(from *bufio.Reader) error {
 	}
 	if _, err := from.ReadByte(); !errors.Is(err, io.EOF) {
 		return errors.Join(errContents, err)
+	}
+	if i.base != nil {
+		if err := i.deleteBaseBefore(nil); err != nil {
+			return err
+		}
 	}
 	return i.endTable()
 }
@@ -235,8 +305,8 @@ func (i *snapshotImport) readRecord(b *checksumReader) (again bool, err error) {
 	return true, i.set(key, i.value)
 }
 
-// set adds a record to the tables.
-func (i *snapshotImport) set(key, value []byte) error {
+// write calls add, which adds about size bytes to the current table.
+func (i *snapshotImport) write(size int, add func() error) error {
 	s := i.store
 	if i.table == nil {
 		name := s.fs.PathJoin(s.dir, fmt.Sprint(importPrefix, s.imported.Add(1)))
@@ -249,8 +319,8 @@ func (i *snapshotImport) set(key, value []byte) error {
 			Comparer: pebble.DefaultComparer, MergerName: pebble.DefaultMerger.Name, TableFormat: s.db.TableFormat(),
 		})
 	}
-	i.size += len(key) + len(value)
-	if err := i.table.Set(key, value); err != nil {
+	i.size += size
+	if err := add(); err != nil {
 		return err
 	}
 	if i.size >= importTable {
@@ -282,7 +352,16 @@ func (i *snapshotImport) ingest() error {
 		return err
 	}
 	span := pebble.KeyRange{Start: []byte{i.shard}, End: []byte{i.shard + 1}}
-	if _, err := s.db.IngestAndExcise(context.Background(), i.names, nil, nil, span); err != nil {
+	var err error
+	switch {
+	case i.base == nil:
+		_, err = s.db.IngestAndExcise(context.Background(), i.names, nil, nil, span)
+	case m.written != i.baseIndex:
+		err = errors.New("the shard has changed during the transfer")
+	default:
+		err = s.db.Ingest(context.Background(), i.names)
+	}
+	if err != nil {
 		return err
 	}
 	// If the imported tables overlap the memtable, Pebble records the ingestion only in its own

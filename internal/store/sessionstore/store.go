@@ -47,6 +47,7 @@ type Store struct {
 	flushes      atomic.Int64
 	fileBytes    atomic.Int64
 	hadBurst     atomic.Bool // a large flush has happened since the node was last quiet
+	isDiskFull   atomic.Bool // as of the last Reclaim
 	hasNewTables atomic.Bool // since measureTables
 	reclaiming   reclaimState
 
