@@ -31,7 +31,9 @@ const (
 )
 
 // addBuffered accounts for size bytes of newly applied commands. It starts writing tables when the
-// flush threshold is reached, and blocks while the buffer is full.
+// flush threshold is reached, and blocks while the buffer is full. It does not block while writes
+// fail, because the caller also runs the groups that could free space. IsCongested then limits the
+// buffer to the entries that the logs already have.
 func (s *Store) addBuffered(size int64) error {
 	g := &s.buffer
 	g.Lock()
@@ -44,10 +46,17 @@ func (s *Store) addBuffered(size int64) error {
 		// The goroutine exits when the buffer is below the threshold or the store fails.
 		s.writers.Go(s.writeTables)
 	}
-	for g.size >= maxBufferFactor*s.flushThreshold && s.Err() == nil && !s.writeFailure.isStopped() {
+	for g.size >= maxBufferFactor*s.flushThreshold && s.Err() == nil && !s.writeFailure.isStopped() && !s.writeFailure.isFailing() {
 		g.less.Wait()
 	}
 	return s.Err()
+}
+
+// wakeBlocked makes the blocked callers of addBuffered check again.
+func (s *Store) wakeBlocked() {
+	s.buffer.Lock()
+	defer s.buffer.Unlock()
+	s.buffer.less.Broadcast()
 }
 
 // updateCongestion must be called with the buffer's mutex held.
@@ -57,7 +66,9 @@ func (s *Store) updateCongestion() {
 
 // IsCongested reports whether the logs must stop accepting commands until tables have been written.
 func (s *Store) IsCongested() bool {
-	return s.congested.Load() && s.Err() == nil && !s.writeFailure.isStopped()
+	// WriteShard empties the buffer without writing a table.
+	isFailing := s.writeFailure.lastErr[flushes].Load() != nil && s.unflushed.Load() >= congestedFactor*s.flushThreshold
+	return (s.congested.Load() || isFailing) && s.Err() == nil && !s.writeFailure.isStopped()
 }
 
 // isBacklogged reports whether table writes are failing and the buffer is at least half full. New
@@ -157,11 +168,15 @@ func (s *Store) collectUnreferenced() {
 	m.usage.update(func() { m.usage.since.add(&recordChanges{removed: n, storedRemovals: n}) })
 }
 
-// awaitCompaction blocks while compactions are far behind. Pebble's own write stall would also
-// block WriteShard, and so keep a shard from opening.
+// awaitCompaction blocks while compactions are far behind, and making progress. Pebble's own write
+// stall would also block WriteShard, and so keep a shard from opening.
 func (s *Store) awaitCompaction() {
 	const maxSublevels = 48
-	for s.Err() == nil && !s.writeFailure.isStopped() && s.db.Metrics().Levels[0].Sublevels >= maxSublevels {
+	for s.Err() == nil && !s.writeFailure.isStopped() && !s.writeFailure.isFailing() {
+		// Pebble sees no need to compact many sublevels of tables that hardly overlap.
+		if m := s.db.Metrics(); m.Levels[0].Sublevels < maxSublevels || m.Compact.NumInProgress == 0 {
+			return
+		}
 		time.Sleep(50 * time.Millisecond)
 	}
 }

@@ -21,15 +21,15 @@ import (
 // tiny, so retryFS retries operations on them until they succeed.
 type retryFS struct {
 	vfs.FS
-	onFull      func() error // StoreOptions.OnFull
-	beforeTable func()       // is called before a table is created; may be nil
+	onFull      func() error                // StoreOptions.OnFull
+	beforeTable func(vfs.DiskWriteCategory) // is called before a table is created; may be nil
 }
 
 // Create implements vfs.FS.
 func (r *retryFS) Create(name string, c vfs.DiskWriteCategory) (f vfs.File, err error) {
 	if !r.isCritical(name) {
 		if r.beforeTable != nil {
-			r.beforeTable()
+			r.beforeTable(c)
 		}
 		err = disk.RetryIfExhausted(func() error {
 			f, err = r.FS.Create(name, c)

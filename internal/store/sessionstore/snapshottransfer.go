@@ -149,8 +149,8 @@ func (s *Store) Import(shard int, from io.Reader) error {
 		return err
 	}
 	w := &snapshotImport{store: s, shard: byte(shard)}
-	var err error
-	if s.isDiskFull.Load() {
+	err := s.writeFailure.errOf(flushes) // the import would take the space that the flush needs
+	if err == nil && s.isDiskFull.Load() {
 		err = w.openBase()
 	}
 	if err == nil {

@@ -105,7 +105,7 @@ func OpenStore(o StoreOptions) (*Store, error) {
 	po.Cache = s.views.cache
 	defer po.Cache.Unref()
 	po.EventListener = s.writeFailure.eventListener(func() { s.hasNewTables.Store(true) })
-	po.FS.(*retryFS).beforeTable = s.writeFailure.awaitRetry
+	po.FS.(*retryFS).beforeTable = s.writeFailure.awaitTurn
 	po.EventListener.DataCorruption = s.newCorruptionHandler(o.OnCorruption)
 	// Pebble's default scheduler checks ten times a second whether the compaction concurrency limit
 	// has risen, which wakes an idle node. Polling is unnecessary here: the limit is constant, and
@@ -130,6 +130,7 @@ func OpenStore(o StoreOptions) (*Store, error) {
 func newStore(o *StoreOptions) *Store {
 	s := &Store{log: o.Log, flushThreshold: o.FlushThreshold, writeFailure: newTableWriteFailure(o), syncLog: o.SyncLog}
 	s.failure.c, s.openedAt = make(chan struct{}), time.Now()
+	s.writeFailure.onFailure = s.wakeBlocked
 	s.hasNewTables.Store(true)
 	s.flush = make(flushLock, 1)
 	s.buffer.less.L = &s.buffer
@@ -159,6 +160,8 @@ func (o *StoreOptions) pebbleOptions() *pebble.Options {
 		// Tables are rarely read except at startup, so level 0 may grow to eight times the flush
 		// threshold before it is compacted. Store.awaitCompaction replaces the write stall.
 		L0CompactionThreshold: 16, L0StopWritesThreshold: math.MaxInt32,
+		// Sync waits for its own flush. A write stall would also block the reads of other shards.
+		MemTableStopWritesThreshold: int(4 + 2*maxBufferFactor*o.FlushThreshold/memTable),
 	}
 }
 
@@ -359,18 +362,14 @@ func (s *Store) fail(err error) {
 		s.log.Error("session store failed permanently", "error", err)
 		close(s.failure.c)
 	})
-	s.buffer.Lock()
-	s.buffer.less.Broadcast()
-	s.buffer.Unlock()
+	s.wakeBlocked()
 }
 
 // Quit unblocks the Machine.Commit calls that wait for buffer space, and keeps later calls from
 // blocking. Call it before stopping the goroutines that apply log entries.
 func (s *Store) Quit() {
 	s.writeFailure.stop()
-	s.buffer.Lock()
-	s.buffer.less.Broadcast()
-	s.buffer.Unlock()
+	s.wakeBlocked()
 }
 
 // closeTimeout is how long Close waits for the final flush if table writes are failing.

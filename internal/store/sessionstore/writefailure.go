@@ -1,6 +1,7 @@
 package sessionstore
 
 import (
+	"cmp"
 	"fmt"
 	"log/slog"
 	"sync"
@@ -8,6 +9,7 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2"
+	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
 // tableWriteFailure tracks errors that prevent tables from being written, such as a full disk,
@@ -15,16 +17,17 @@ import (
 // so this type adds backoff and logging. When the store closes, it ignores these errors, because
 // the unwritten commands are still in the shards' logs.
 type tableWriteFailure struct {
-	log    *slog.Logger
-	onFull func() error
-	quit   chan struct{} // closed by stop
-	once   sync.Once
+	log       *slog.Logger
+	onFull    func() error
+	onFailure func()        // is called after each failure
+	quit      chan struct{} // closed by stop
+	once      sync.Once
 	// lastErr holds the errors of the last flush and the last compaction; nil means success.
 	lastErr [2]atomic.Pointer[error]
 	errors  atomic.Int64 // total number of failures
 
-	mu      sync.Mutex // guards the following fields
-	retryAt time.Time  // no table is created before then
+	mu      sync.Mutex   // guards the following fields
+	retryAt [2]time.Time // for each kind of operation; it creates no table before then
 	// The field last is the kind of the operation that ended most recently. The field pause is the
 	// delay before the next attempt, and loggedAt is when a failure was last logged.
 	last     int
@@ -47,7 +50,7 @@ const (
 )
 
 func newTableWriteFailure(o *StoreOptions) *tableWriteFailure {
-	return &tableWriteFailure{log: o.Log, onFull: o.OnFull, quit: make(chan struct{}), pause: firstPause}
+	return &tableWriteFailure{log: o.Log, onFull: o.OnFull, onFailure: func() {}, quit: make(chan struct{}), pause: firstPause}
 }
 
 // eventListener returns the Pebble callbacks that track flushes, compactions and background errors.
@@ -96,14 +99,20 @@ func (t *tableWriteFailure) backOff(err error) {
 	if isLogged {
 		t.loggedAt = now
 	}
-	t.retryAt, t.pause = now.Add(t.pause), min(2*t.pause, lastPause)
+	// Flushes and compactions take turns, because the disk may have space for only one of them.
+	kind, retryAt := t.last, now.Add(t.pause)
+	if other := t.retryAt[1-kind]; retryAt.Sub(other).Abs() < t.pause/2 {
+		retryAt = other.Add(t.pause / 2)
+	}
+	t.retryAt[kind], t.pause = retryAt, min(2*t.pause, lastPause)
 	t.mu.Unlock()
+	t.onFailure()
 	if isLogged {
 		// Log the error as a string, because logging the error value would print a stack trace.
 		t.log.Error("session store failed to write to disk, retrying", "error", err.Error(), "failures", t.errors.Load())
 	}
 	if !DiskFull(err) {
-		t.awaitRetry() // the next attempt may fail before it creates a table
+		t.awaitRetry(kind) // the next attempt may fail before it creates a table
 	} else if err := t.onFull(); err != nil {
 		// The next attempt waits when it creates a table. Pebble's lock is then free, so the tables
 		// of the failed attempt can be deleted.
@@ -111,10 +120,20 @@ func (t *tableWriteFailure) backOff(err error) {
 	}
 }
 
-// awaitRetry blocks until the pause after the last failure is over.
-func (t *tableWriteFailure) awaitRetry() {
+// awaitTurn calls awaitRetry if a file of the given category is written by a flush or compaction.
+func (t *tableWriteFailure) awaitTurn(category vfs.DiskWriteCategory) {
+	switch category {
+	case "pebble-memtable-flush":
+		t.awaitRetry(flushes)
+	case "pebble-compaction":
+		t.awaitRetry(compactions)
+	}
+}
+
+// awaitRetry blocks until the pause after the last failure of a kind of operation is over.
+func (t *tableWriteFailure) awaitRetry(kind int) {
 	t.mu.Lock()
-	pause := time.Until(t.retryAt)
+	pause := time.Until(t.retryAt[kind])
 	t.mu.Unlock()
 	if pause <= 0 {
 		return
@@ -128,10 +147,13 @@ func (t *tableWriteFailure) awaitRetry() {
 
 // err returns the error that currently prevents tables from being written, or nil.
 func (t *tableWriteFailure) err() error {
-	for kind := range t.lastErr {
-		if f := t.lastErr[kind].Load(); f != nil {
-			return fmt.Errorf("session store: failed to write to disk: %w", *f)
-		}
+	return cmp.Or(t.errOf(flushes), t.errOf(compactions))
+}
+
+// errOf returns the error of the last operation of a kind.
+func (t *tableWriteFailure) errOf(kind int) error {
+	if f := t.lastErr[kind].Load(); f != nil {
+		return fmt.Errorf("session store: failed to write to disk: %w", *f)
 	}
 	return nil
 }
