@@ -86,6 +86,7 @@ type checkpointer interface {
 
 	isVerifying() bool                                  // verifyIfDue awaits a response
 	digest(topic, payload []byte, storedAt int64) int64 // identifies the content
+	recordSent(offset uint64)                           // before the message is settled
 	takeChange() *queues.GroupCheckpoint                // nil if the checkpoint is unchanged
 	reset()                                             // after a leadership change
 }
@@ -107,6 +108,7 @@ func (noCheckpoint) verifyIfDue(context.Context, sink) error { return nil }
 func (noCheckpoint) isVerifying() bool                       { return false }
 func (noCheckpoint) digest(_, _ []byte, _ int64) int64       { return 0 }
 func (noCheckpoint) takeChange() *queues.GroupCheckpoint     { return nil }
+func (noCheckpoint) recordSent(uint64)                       {}
 func (noCheckpoint) reset()                                  {}
 
 // initDriver sets the kind and the driver that the connector's URL selects.

@@ -67,6 +67,7 @@ var _ checkpointer = (*postgresWriter)(nil)
 
 func (pw *postgresWriter) isVerifying() bool                   { return pw.verifying.Load() }
 func (pw *postgresWriter) takeChange() *queues.GroupCheckpoint { return pw.written.takeChange() }
+func (pw *postgresWriter) recordSent(offset uint64)            { pw.written.recordSent(offset) }
 func (pw *postgresWriter) reset()                              { pw.written = writeRecord{} }
 
 func (pw *postgresWriter) digest(topic, payload []byte, storedAt int64) int64 {

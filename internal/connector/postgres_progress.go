@@ -91,15 +91,27 @@ type writeRecord struct {
 	checkpoint queues.GroupCheckpoint
 	isDurable  bool // checkpoint.Writer is known to be committed
 	isChanged  bool // the checkpoint must be sent with the next settlements
-	marks      []floorMark
+	marks      []writtenMark
+	end        uint64 // one more than the highest offset written
 	// rewriteBatch limits the first transaction of a rowRepair, after a larger one has timed out.
 	rewriteBatch int
 }
 
-// floorMark records that the messages below an offset were settled at a time.
-type floorMark struct {
-	at    time.Time
-	floor uint64
+// writtenMark records that no message below an offset was written after a time.
+type writtenMark struct {
+	at     time.Time
+	offset uint64
+}
+
+// recordSent records a written message. If that was delayed or retried, it is retained from now on.
+func (w *writeRecord) recordSent(offset uint64) {
+	w.end = max(w.end, offset+1)
+	for i := len(w.marks) - 1; i >= 0 && w.marks[i].offset > offset; i-- {
+		w.marks[i].offset = offset
+	}
+	if c := &w.checkpoint; c.Retains && c.RetainFrom > offset {
+		c.RetainFrom, w.isChanged = offset, true
+	}
 }
 
 // takeChange returns the checkpoint if it has changed since the last call, and otherwise nil.
@@ -116,6 +128,12 @@ func (pw *postgresWriter) currentCheckpoint() (c queues.GroupCheckpoint, isDurab
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
 	return pw.written.checkpoint, pw.written.isDurable
+}
+
+func (pw *postgresWriter) writtenEnd() uint64 {
+	pw.ps.mu.Lock()
+	defer pw.ps.mu.Unlock()
+	return pw.written.end
 }
 
 // recordWritten sets the checkpoint's count to that of the database.
@@ -163,7 +181,7 @@ func (pw *postgresWriter) loadCheckpoint(ctx context.Context, fork bool) error {
 		c.Retains, c.RetainFrom = keeps, group.Floor
 	}
 	ps.mu.Lock()
-	pw.written = writeRecord{checkpoint: c, isChanged: c.Checkpoint != group.Checkpoint}
+	pw.written = writeRecord{checkpoint: c, isChanged: c.Checkpoint != group.Checkpoint, end: group.AcknowledgedEnd}
 	ps.mu.Unlock()
 	if err := ps.commitSettlements(ctx); err != nil {
 		return err
@@ -191,7 +209,7 @@ func (pw *postgresWriter) releaseUnverified() {
 		ps.settle(nil)
 		return
 	default:
-		c.RetainFrom = group.Floor
+		c.RetainFrom = max(group.Floor, group.AcknowledgedEnd)
 	}
 	ps.p.SettleAll(nil, queues.Done, ps.c.set.o.Queues.Clock().Now(), &c, nil)
 }
@@ -208,11 +226,11 @@ func (pw *postgresWriter) releaseWritten(floor uint64) {
 	defer ps.mu.Unlock()
 	w := &pw.written
 	if n := len(w.marks); n == 0 || now.Sub(w.marks[n-1].at) >= keep/marksPerPeriod {
-		w.marks = append(w.marks, floorMark{now, floor})
+		w.marks = append(w.marks, writtenMark{now, max(floor, w.end)})
 	}
 	for ; len(w.marks) > 0 && now.Sub(w.marks[0].at) >= keep; w.marks = w.marks[1:] {
-		if w.checkpoint.Retains && w.marks[0].floor > w.checkpoint.RetainFrom {
-			w.checkpoint.RetainFrom, w.isChanged = w.marks[0].floor, true
+		if w.checkpoint.Retains && w.marks[0].offset > w.checkpoint.RetainFrom {
+			w.checkpoint.RetainFrom, w.isChanged = w.marks[0].offset, true
 		}
 	}
 }
@@ -272,7 +290,7 @@ func (s *postgresSink) verifyIfDue(ctx context.Context) error {
 		return nil
 	}
 	group := s.w.groupStatus()
-	if c := group.Checkpoint; c.Written == 0 || !s.verifiedAt.IsZero() && (!c.Retains || c.RetainFrom >= group.Floor) {
+	if c := group.Checkpoint; c.Written == 0 || !s.verifiedAt.IsZero() && (!c.Retains || c.RetainFrom >= max(group.Floor, s.writer.writtenEnd())) {
 		return nil
 	}
 	if c, isDurable := s.writer.currentCheckpoint(); isDurable {

@@ -678,6 +678,7 @@ func (ps *partitionSender) recordResult(m *outgoingMessage, a sendResult) {
 // recordSent records that the endpoint has accepted m. The caller must hold mu.
 func (ps *partitionSender) recordSent(m *outgoingMessage) {
 	ps.c.sent.Add(1)
+	ps.checkpoints.recordSent(m.offset)
 	ps.rejections = 0
 	ps.diagnosis.recordAccepted(ps.view(), m)
 	if ps.down {

@@ -145,6 +145,7 @@ func TestPostgres(t *testing.T) {
 		"many rejections":   postgresTest.checkManyRejections,
 		"lost commit":       postgresTest.checkLostCommit,
 		"delay and seek":    postgresTest.checkDelayAndSeek,
+		"delay keeps none":  postgresTest.checkDelayKeepsNothing,
 		"reverted disk":     postgresTest.checkRevertedDisk,
 		"PgBouncer":         postgresTest.checkPgBouncer,
 		"silent host":       postgresTest.checkSilentHost,
@@ -371,6 +372,31 @@ func (t postgresTest) checkDelayAndSeek() {
 	awaitRows("delayed prompt")
 	s.post("queues/jobs/groups/connector.far/seek", admin.Seek{To: "earliest"})
 	awaitRows("delayed delayed prompt prompt")
+}
+
+// A delayed message keeps no later ones beyond keep_written.
+func (t postgresTest) checkDelayKeepsNothing() {
+	t.query("CREATE TABLE large_jobs (topic text)")
+	s := startSite(t.T, "url="+t.db.URL(), "out=a -> unused_large_jobs")
+	s.post("queues", map[string]any{"name": "jobs", "settings": map[string]any{"partitions": 1}})
+	s.reload(farSettings("url="+t.db.URL(), "keep_written=1ms", "out={from: $queue/jobs, to: large_jobs, columns: {topic: topic}}")...)
+	s.waitForState("sending")
+	s.publisher.Publish(wire.Publish{Topic: "$queue/jobs/a", Payload: "delayed", QoS: 1, Props: []wire.Prop{wire.User("delay", "1h")}})
+	const total = 48 << 20
+	for range total >> 18 {
+		s.publisher.Publish(wire.Publish{Topic: "$queue/jobs/b", Payload: strings.Repeat("x", 1<<18), QoS: 1})
+	}
+	waitUntil(t.T, "the written messages have left the disk", func() bool {
+		s.publish("$queue/jobs/b", "each transaction releases older messages")
+		files, _ := filepath.Glob(strings.TrimPrefix(s.base[0], "node.data_dir=") + "/wal/*")
+		size := int64(0)
+		for _, name := range files {
+			if info, err := os.Stat(name); err == nil {
+				size += info.Size()
+			}
+		}
+		return size > 0 && size < total/2
+	})
 }
 
 // New messages are written even if they reuse the offsets of messages that the node has lost.

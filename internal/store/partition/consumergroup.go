@@ -43,11 +43,18 @@ type GroupInfo struct {
 	// the messages that expired unacknowledged, and DeadLetters counts the dead-lettered messages.
 	Settled, Expired, DeadLetters uint64
 	Checkpoint                    Checkpoint
+	// AcknowledgedEnd is one more than the highest offset that Checkpoint has retained, or 0.
+	AcknowledgedEnd uint64
 }
 
 func (g *consumerGroup) info(end uint64) GroupInfo {
+	var acknowledgedEnd uint64
+	if n := len(g.acknowledged); n > 0 {
+		acknowledgedEnd = g.acknowledged[n-1].hi
+	}
 	return GroupInfo{
-		ID: g.id, Name: g.name, Filter: string(g.filter), Stream: g.stream, Floor: g.floor, Unsettled: g.unsettled(end), Active: g.active,
+		AcknowledgedEnd: acknowledgedEnd,
+		ID:              g.id, Name: g.name, Filter: string(g.filter), Stream: g.stream, Floor: g.floor, Unsettled: g.unsettled(end), Active: g.active,
 		Settled: g.done[causeSettled], Expired: g.done[causeExpired], DeadLetters: g.done[causeDeadLetter], Checkpoint: g.checkpoint,
 	}
 }
