@@ -85,8 +85,8 @@ func (s *ShardMachine) Apply(entries []replog.Entry) error {
 	return nil
 }
 
-// IsCongested implements replog.CongestibleMachine.
-func (s *ShardMachine) IsCongested() bool { return s.store.IsCongested() }
+// Room implements replog.CongestibleMachine.
+func (s *ShardMachine) Room() int64 { return s.store.Room() }
 
 // snapshotHere is the first byte of a snapshot that does not contain the shard's state, because
 // that state is in this node's own store. The byte is followed by a uvarint: the index of the last

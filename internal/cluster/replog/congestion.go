@@ -13,7 +13,7 @@ const congestionPause = 5 * time.Millisecond
 
 func (g *Group) isCongested() bool {
 	m, ok := g.machine.(CongestibleMachine)
-	return ok && m.IsCongested()
+	return ok && m.Room() <= 0
 }
 
 // holdsProposals reports whether a leader leaves its proposals in the inbox because of congestion.
@@ -29,13 +29,37 @@ func (g *Group) holdsProposals() bool {
 	return true
 }
 
-// withoutCongestion removes the appends that a congested follower cannot take. The leader sends
-// them again, as if the network had lost them.
+// catchUpAppend is an append of committed entries that a follower has not applied yet.
+type catchUpAppend struct {
+	last  uint64 // index
+	bytes int64
+}
+
+// withoutCongestion removes the appends that would congest a follower. The leader sends them again,
+// as if the network had lost them.
+//
+// A follower that catches up receives entries much faster than they were proposed, so it also counts
+// those that it has yet to apply.
 func (g *Group) withoutCongestion(messages []receivedMessage) []receivedMessage {
-	if len(messages) == 0 || !g.isCongested() {
+	m, ok := g.machine.(CongestibleMachine)
+	if !ok || len(messages) == 0 {
 		return messages
 	}
-	return slices.DeleteFunc(slices.Clone(messages), func(r receivedMessage) bool {
-		return r.m.GetType() == raftpb.MsgApp && len(r.m.GetEntries()) > 0
-	})
+	room, isUpToDate := m.Room(), g.appliedIndex >= g.commit.Load()
+	g.catchUps = slices.DeleteFunc(g.catchUps, func(a catchUpAppend) bool { return isUpToDate || a.last <= g.appliedIndex })
+	for _, a := range g.catchUps {
+		room -= a.bytes
+	}
+	hasEntries := func(r receivedMessage) bool { return r.m.GetType() == raftpb.MsgApp && len(r.m.GetEntries()) > 0 }
+	for i, r := range messages {
+		last := r.m.GetIndex() + uint64(len(r.m.GetEntries()))
+		switch {
+		case !hasEntries(r):
+		case room <= 0:
+			return append(messages[:i:i], slices.DeleteFunc(slices.Clone(messages[i:]), hasEntries)...)
+		case last <= r.m.GetCommit():
+			g.catchUps, room = append(g.catchUps, catchUpAppend{last, r.size}), room-r.size
+		}
+	}
+	return messages
 }

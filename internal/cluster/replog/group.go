@@ -93,8 +93,9 @@ type Group struct {
 	entries    []Entry             // reusable buffer for StateMachine.Apply
 	commands   []Command
 
-	appliedSinceCheck int          // bytes; see discardDead
-	lastCheck         reclaimCheck // owned by the caller of Host.DiscardDead
+	catchUps          []catchUpAppend // see withoutCongestion
+	appliedSinceCheck int             // bytes; see discardDead
+	lastCheck         reclaimCheck    // owned by the caller of Host.DiscardDead
 }
 
 // groupInbox holds the input that has arrived since a worker last ran the group.

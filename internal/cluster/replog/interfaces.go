@@ -80,7 +80,7 @@ type StateMachine interface {
 // Transport reads from Group.Export. The receiving Transport calls Group.Import and then passes the
 // message to Host.Receive.
 type DurableMachine interface {
-	StateMachine
+	CongestibleMachine
 
 	// Durable returns the index up to which the state is on disk. It must not block, and the value
 	// must never decrease.
@@ -110,8 +110,9 @@ type DurableMachine interface {
 type CongestibleMachine interface {
 	StateMachine
 
-	// IsCongested must not block, and may be called from any goroutine.
-	IsCongested() bool
+	// Room returns the bytes of commands after which the machine is congested; at most 0 if it is.
+	// It must not block, and may be called from any goroutine.
+	Room() int64
 }
 
 // SuccessPredictor is a StateMachine that can predict whether commands will succeed before they are

@@ -38,7 +38,12 @@ type list struct {
 	congested atomic.Bool
 }
 
-func (l *list) IsCongested() bool { return l.congested.Load() }
+func (l *list) Room() int64 {
+	if l.congested.Load() {
+		return 0
+	}
+	return math.MaxInt64
+}
 
 type pos struct{ index, n uint64 }
 

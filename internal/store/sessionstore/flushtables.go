@@ -2,6 +2,7 @@ package sessionstore
 
 import (
 	"fmt"
+	"math"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2"
@@ -60,16 +61,23 @@ func (s *Store) wakeBlocked() {
 }
 
 // updateCongestion must be called with the buffer's mutex held.
-func (s *Store) updateCongestion() {
-	s.congested.Store(s.buffer.size >= congestedFactor*s.flushThreshold)
+func (s *Store) updateCongestion() { s.buffered.Store(s.buffer.size) }
+
+// Room returns the bytes of commands that the store can take before it is congested. It does not
+// block.
+func (s *Store) Room() int64 {
+	if s.Err() != nil || s.writeFailure.isStopped() {
+		return math.MaxInt64
+	}
+	used := s.buffered.Load()
+	if s.writeFailure.lastErr[flushes].Load() != nil { // WriteShard empties the buffer without a flush
+		used = max(used, s.unflushed.Load())
+	}
+	return congestedFactor*s.flushThreshold - used
 }
 
 // IsCongested reports whether the logs must stop accepting commands until tables have been written.
-func (s *Store) IsCongested() bool {
-	// WriteShard empties the buffer without writing a table.
-	isFailing := s.writeFailure.lastErr[flushes].Load() != nil && s.unflushed.Load() >= congestedFactor*s.flushThreshold
-	return (s.congested.Load() || isFailing) && s.Err() == nil && !s.writeFailure.isStopped()
-}
+func (s *Store) IsCongested() bool { return s.Room() <= 0 }
 
 // isBacklogged reports whether table writes are failing and the buffer is at least half full. New
 // messages should then be rejected.
@@ -97,15 +105,8 @@ func (s *Store) writeTables() {
 	}
 }
 
-// Buffered returns the size in bytes of the applied commands that Pebble does not have yet.
-func (s *Store) Buffered() int64 {
-	s.buffer.Lock()
-	defer s.buffer.Unlock()
-	return s.buffer.size
-}
-
 // batchCapacity returns the number of bytes to preallocate for the next batch.
-func (s *Store) batchCapacity() int { return int(min(s.Buffered(), batchSize)) * 5 / 4 }
+func (s *Store) batchCapacity() int { return int(min(s.buffered.Load(), batchSize)) * 5 / 4 }
 
 // releaseBuffered subtracts size bytes of written commands from the buffer size and wakes blocked
 // callers of addBuffered.

@@ -39,7 +39,7 @@ type Store struct {
 	flushThreshold int64
 	writeFailure   *tableWriteFailure
 	syncLog        func() error // see StoreOptions.SyncLog
-	congested      atomic.Bool  // see IsCongested
+	buffered       atomic.Int64 // a copy of buffer.size
 
 	// These fields are for freeing space; see compact.go.
 	openedAt     time.Time
@@ -160,6 +160,8 @@ func (o *StoreOptions) pebbleOptions() *pebble.Options {
 		// Tables are rarely read except at startup, so level 0 may grow to eight times the flush
 		// threshold before it is compacted. Store.awaitCompaction replaces the write stall.
 		L0CompactionThreshold: 16, L0StopWritesThreshold: math.MaxInt32,
+		// Tables that do not overlap also end up in one compaction, which must fit in the reserve.
+		L0CompactionFileThreshold: int(max(16, o.FlushThreshold/(64<<10))),
 		// Sync waits for its own flush. A write stall would also block the reads of other shards.
 		MemTableStopWritesThreshold: int(4 + 2*maxBufferFactor*o.FlushThreshold/memTable),
 	}
