@@ -74,6 +74,8 @@ func (con *Controller) keepReclaimingSpace() {
 //
 // A replica qualifies if the leader's log is less than half the size of the replica's log. In
 // total, the chosen replicas may fetch only as many entries as fit in half of the free disk space.
+// A partition that has missed more may still use half of the reserve, because each relocation that it
+// applies frees space for the next.
 func (con *Controller) catchUpShrunkLogs() {
 	x, budget := con.o.Peers, con.o.Disk.FreeBytes()/2
 	for _, l := range x.allLogs() {
@@ -83,9 +85,13 @@ func (con *Controller) catchUpShrunkLogs() {
 		}
 		ours, theirs := local.MeasureLog(0), replog.LogSize{}
 		err := x.Query(leader, l.group, &theirs, queryLogSize, binary.AppendUvarint(nil, ours.LastIndex))
-		if err == nil && theirs.Bytes < ours.Bytes/2 && theirs.BytesAfter <= budget {
+		switch {
+		case err != nil || theirs.Bytes >= ours.Bytes/2:
+		case theirs.BytesAfter <= budget:
 			budget -= theirs.BytesAfter
-			local.AllowCatchUp(theirs.LastIndex)
+			local.AllowCatchUp(theirs.LastIndex, replog.WholeReserve)
+		case l.group >= catalog.FirstGroup:
+			local.AllowCatchUp(theirs.LastIndex, replog.HalfReserve)
 		}
 	}
 }

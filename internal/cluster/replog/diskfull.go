@@ -110,10 +110,11 @@ func (g *Group) admitAppend(m *raftpb.Message, catchingUp bool) bool {
 	switch {
 	case !log.Full():
 		return true
-	case min(m.GetIndex(), g.store.last) < g.catchUpTo.Load():
-		share = WholeReserve
 	case g.reserveShare != nil:
 		share = g.reserveShare(g, catchingUp)
+	}
+	if c := g.catchUp.Load(); c != nil && min(m.GetIndex(), g.store.last) < c.index {
+		share = max(share, c.share)
 	}
 	if share == NoReserve || share == HalfReserve && log.SpaceCritical() {
 		return false
@@ -131,8 +132,16 @@ func (g *Group) releaseAdmitted() {
 	}
 }
 
-// AllowCatchUp lets this follower use the disk reserve for the entries up to index.
-func (g *Group) AllowCatchUp(index uint64) { g.catchUpTo.Store(index) }
+// catchUpAllowance holds the arguments of AllowCatchUp.
+type catchUpAllowance struct {
+	index uint64
+	share ReserveShare
+}
+
+// AllowCatchUp lets this follower use a share of the disk reserve for the entries up to index.
+func (g *Group) AllowCatchUp(index uint64, share ReserveShare) {
+	g.catchUp.Store(&catchUpAllowance{index, share})
+}
 
 // LogSize is the approximate size of a replica's log on disk.
 type LogSize struct {

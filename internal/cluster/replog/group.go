@@ -30,7 +30,7 @@ type Group struct {
 	// These fields control how the replica uses the disk reserve, the space that is set aside for
 	// when the disk is full; see admitAppend.
 	reserveShare func(*Group, bool) ReserveShare // immutable
-	catchUpTo    atomic.Uint64
+	catchUp      atomic.Pointer[catchUpAllowance]
 	admitted     int64 // bytes reserved in this turn; owned by the worker
 
 	// The worker writes these fields, and any goroutine may read them.
