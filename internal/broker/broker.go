@@ -177,6 +177,8 @@ type Broker struct {
 	pager          *pager
 	burstMemory    *atomic.Int64 // see session.Limits.BurstMemory; nil without a memory limit
 
+	messageExpiry messageExpiry
+
 	drops      *drop.Reporter
 	dropLogged dropLogTimes
 
@@ -218,6 +220,7 @@ func New(o Options, poller *netpoll.Poller) *Broker {
 	b.Tenants.init(b)
 	poller.OnFailedHandshake(b.recordFailedHandshake)
 	b.expiry = clock.NewTimer(b.awake, b.onExpiry)
+	b.messageExpiry.init(b)
 	b.Presence = status.New(status.Options{Enabled: o.Presence.Enabled, Node: o.Node}, statusBroker{b})
 	if o.MemoryLimit > 0 {
 		b.burstMemory = new(atomic.Int64)
@@ -266,6 +269,7 @@ func (b *Broker) SetStartOptions(refusalDelay, sysInterval time.Duration, presen
 // until Stop is called.
 func (b *Broker) Start() {
 	b.running.Go(func() { b.expiry.Run(b.stop) })
+	b.running.Go(func() { b.messageExpiry.timer.Run(b.stop) })
 	b.running.Go(func() { b.Retained.sweepRetained(b.stop) })
 	b.running.Go(b.Wills.correctLateWills)
 	if b.o.MemoryLimit > 0 {
@@ -363,7 +367,8 @@ func (c *Connection) disconnectForShutdown(w *Worker, server string) {
 	c.detach(w)
 }
 
-// sweepStep is the number of retained messages checked for expiry each second.
+// sweepStep is the number of retained messages checked for expiry each second. While many
+// of them have expired, further steps follow at once.
 const sweepStep = 10_000
 
 func (b *Broker) newClient(id string) *Client {

@@ -34,6 +34,7 @@ func (b *Broker) leave(w *Worker, c *Client, reason LeaveReason) (left disconnec
 			}
 		}
 		c.cancelAllRetained()
+		b.messageExpiry.cancel(c)
 	}
 	if reason != SessionMoved {
 		left.departure = c.beginCleanup(w, ends)

@@ -131,6 +131,9 @@ type Peers interface {
 	BuffersForLivePeer() bool
 	// IsOnlyNode reports whether this node is known to be the only node in the cluster.
 	IsOnlyNode() bool
+	// ForgetUnsharedTombstones deletes the old tombstones of retained topics if IsOnlyNode is true.
+	// It must be called periodically.
+	ForgetUnsharedTombstones()
 	// AwaitReceipts blocks until the linked peers have received all messages routed so far, or ctx
 	// is done.
 	AwaitReceipts(ctx context.Context)

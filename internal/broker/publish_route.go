@@ -451,6 +451,10 @@ func (w *Worker) apply(c *Client, m *message.Message, d *session.Delivery, cache
 	case session.Held:
 		c.durable.runAfterCommit(afterCommitAction{kind: actRelease, id: d.PacketID, number: d.Number, wasQueued: d.WasQueued})
 		w.MarkDirty()
+	case session.Queued:
+		if m.Expires != 0 {
+			w.b.messageExpiry.schedule(w.turn.Now(), c)
+		}
 	case session.Dropped:
 		// If m is nil, the session had accepted the message earlier and has already reported the
 		// drop.

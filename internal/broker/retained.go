@@ -170,7 +170,12 @@ func (rm *RetainedMessages) sweepRetained(stop <-chan struct{}) {
 		case <-stop:
 			return
 		case <-tick.C:
-			rm.store.Sweep(b.clock.Now(), sweepStep)
+			for hasMany := true; hasMany && !b.closing.Load(); {
+				hasMany = rm.store.Sweep(b.clock.Now(), sweepStep) >= sweepStep/10
+			}
+			if b.peers != nil {
+				b.peers.ForgetUnsharedTombstones()
+			}
 			b.blobs.sweep(b.clock.Now())
 			if b.Overload.Stats().WaitingTasks == 0 { // they may include wills
 				b.Wills.topics.sweep(b.awake(), b.limits.Load().WillGrace+willWatchTime)

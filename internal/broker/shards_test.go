@@ -683,6 +683,8 @@ func TestWillOnceAcrossLostShard(t *testing.T) {
 	}
 }
 
+func (*downPeers) ForgetUnsharedTombstones() {}
+
 func (*downPeers) DeferRetained(uint64) bool { return false }
 
 func (*downPeers) IsContested([]byte, uint64, uint64) bool { return false }

@@ -285,7 +285,8 @@ func (ws *Wills) forgetHeldWill(clientID, user string, number uint64) {
 }
 
 // scheduleExpiry sets a timer for an offline client's next deadline: publishing its delayed will
-// message or expiring its session. A client uses one timer entry however often it reconnects.
+// message or expiring its session. A client uses one timer entry however often it reconnects. It
+// also schedules the expiry of the queued messages.
 func (b *Broker) scheduleExpiry(c *Client) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -294,6 +295,9 @@ func (b *Broker) scheduleExpiry(c *Client) {
 	}
 	if due, ok := c.sess.Schedule(); ok {
 		b.expiry.At(due, c)
+	}
+	if c.sess.HasQueued() {
+		b.messageExpiry.schedule(b.clock.Now(), c)
 	}
 }
 

@@ -64,18 +64,32 @@ func (c *connectionSequencer) round() uint64 {
 	return uint64(now/tombstoneSyncTime.Microseconds()*tombstoneSyncTime.Microseconds()) << nodeBits
 }
 
-// sendTombstones sends a peer the digests of this node's tombstones up to version upTo. It sends
-// nothing unless upTo is higher than lastSent, the version that the previous report to this peer
-// covered. The result is the value to pass as lastSent in the next call.
-func (n *PeerNodes) sendTombstones(to *peerNode, lastSent, upTo uint64) uint64 {
+// beginRound begins the round for the versions up to upTo, unless that or a later one has begun. It
+// returns this node's report for the current round.
+func (n *PeerNodes) beginRound(upTo uint64) *tombstoneDigests {
 	a := &n.tombstones
 	a.mu.Lock()
+	defer a.mu.Unlock()
 	if a.mine == nil || a.mine.upTo < upTo {
 		a.mine, a.over = n.retained.clearedBy(upTo), false
 		n.retained.forgetRanks(n.lastKnown(upTo, 0))
 	}
-	mine := a.mine
-	a.mu.Unlock()
+	return a.mine
+}
+
+// ForgetUnsharedTombstones implements broker.Peers. The rounds are otherwise driven by the links.
+func (n *PeerNodes) ForgetUnsharedTombstones() {
+	if n.IsOnlyNode() {
+		n.beginRound(n.connects.round())
+		n.syncTombstones()
+	}
+}
+
+// sendTombstones sends a peer the digests of this node's tombstones up to version upTo. It sends
+// nothing unless upTo is higher than lastSent, the version that the previous report to this peer
+// covered. The result is the value to pass as lastSent in the next call.
+func (n *PeerNodes) sendTombstones(to *peerNode, lastSent, upTo uint64) uint64 {
+	mine := n.beginRound(upTo)
 	if mine.upTo <= lastSent {
 		return lastSent
 	}

@@ -66,6 +66,30 @@ func TestAgreedTombstonesAreDeleted(t *testing.T) {
 	}
 }
 
+// A cluster of one node has no link that would drive the rounds.
+func TestOnlyNodeDeletesOldTombstones(t *testing.T) {
+	n, others := untimed(), []uint64{2}
+	n.b, n.self = new(broker.Broker), 1
+	n.SetPeerLister(func() []uint64 { return others })
+	m, version := clearing("expired"), uint64(0)
+	m.Payload = []byte("x")
+	if err := n.Retain(m, 0, &version, func() error { return nil }); err != nil {
+		t.Fatal(err)
+	}
+	n.Expired(m.Topic)
+	n.connects.ahead += (tombstoneSyncTime + settleTime).Microseconds()
+	if n.ForgetUnsharedTombstones(); n.tombstones.mine != nil {
+		t.Error("a round has begun although another node may need the tombstone")
+	}
+	others = nil
+	n.ForgetUnsharedTombstones()
+	for began := time.Now(); n.RetainedVersion(m.Topic) != 0; time.Sleep(time.Millisecond) {
+		if time.Since(began) > 10*time.Second {
+			t.Fatal("the tombstone stays")
+		}
+	}
+}
+
 // New versions are higher than the versions on disk, even if the wall clock was set back.
 func TestVersionsIncreaseAfterClockIsSetBack(t *testing.T) {
 	before, after := &PeerNodes{self: 1, connects: connectionSequencer{began: time.Now()}}, &PeerNodes{self: 1, connects: connectionSequencer{began: time.Now(), ahead: -time.Hour.Microseconds()}}

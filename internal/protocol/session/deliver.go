@@ -129,7 +129,7 @@ func (d *Delivery) Head() mqtt.PublishHead {
 //
 // The parameter ready specifies whether the connection can accept more data. If it is false, QoS 0
 // messages are dropped and other messages are queued. A message that expires in the queue is
-// dropped when it reaches the front.
+// dropped when it reaches the front, or by DropExpired.
 func (s *Session) Deliver(now int64, m *message.Message, o *SubOptions, ready bool) (d Delivery) {
 	switch {
 	case o.NoLocal && m.Sender == s.sender:
@@ -373,8 +373,8 @@ func (s *Session) makeRoom(now int64, size int, d *Delivery) bool {
 	full := func() bool {
 		return q.n-q.stored.n-q.extra.n >= limit || l.MaxQueuedBytes > 0 && q.bytes-q.stored.bytes-q.extra.bytes+size > l.MaxQueuedBytes
 	}
-	if full() && q.expires != 0 && now >= max(q.expires, q.purged+purgeInterval) {
-		d.Expired = uint32(s.purge(now))
+	if x := &q.expiry; full() && x.earliest != 0 && now >= max(x.earliest, x.scannedAt+fullScanPause) {
+		d.Expired = uint32(s.scanForExpired(now, math.MaxInt))
 	}
 	for full() {
 		if l.Overflow == DropNewest {

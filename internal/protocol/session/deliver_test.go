@@ -2,6 +2,7 @@ package session
 
 import (
 	"fmt"
+	"math"
 	"testing"
 
 	"github.com/millrace-mq/millrace/internal/protocol/message"
@@ -176,9 +177,9 @@ func TestPurgeDropsExpiredMessages(t *testing.T) {
 		r.Deliver(r.now, m, &SubOptions{QoS: 1}, true)
 	}
 	bytes := r.QueuedBytes()
-	want(t, "too early", r.purge(r.now+999), 0)
-	want(t, "a third", r.purge(r.now+1000), 100)
-	want(t, "another", r.purge(r.now+9000), 100)
+	want(t, "too early", r.scanForExpired(r.now+999, math.MaxInt), 0)
+	want(t, "a third", r.scanForExpired(r.now+1000, math.MaxInt), 100)
+	want(t, "another", r.scanForExpired(r.now+9000, math.MaxInt), 100)
 	want(t, "load", r.Load(), 100)
 	if got := r.QueuedBytes(); got >= bytes/2 || got <= 0 {
 		t.Errorf("%d bytes wait, before they were %d", got, bytes)

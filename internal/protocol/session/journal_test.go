@@ -2,6 +2,7 @@ package session
 
 import (
 	"fmt"
+	"math"
 	"slices"
 	"strings"
 	"testing"
@@ -129,7 +130,7 @@ func TestJournalRecordsUndeliveredMessages(t *testing.T) {
 	old.Expires = r.now + 10
 	r.Deliver(r.now, old, &SubOptions{QoS: 1}, true)
 	r.taken(false)
-	r.purge(r.now + 20)
+	r.scanForExpired(r.now+20, math.MaxInt)
 	d.want(t, "keep 2 id 0 qos 2 s", "keep 3 id 0 qos 1 old", "drop 2 id 0 false", "drop 3 id 0 false")
 }
 

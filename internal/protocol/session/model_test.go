@@ -246,10 +246,10 @@ func (m *model) deliver(t *rapid.T) {
 }
 
 // lapse removes expired messages from a full queue and reports whether there were any. n is the
-// number that the session dropped; it may delay the scan by purgeInterval.
+// number that the session dropped; it may delay the scan by fullScanPause.
 func (m *model) lapse(t *rapid.T, n int) bool {
 	before := len(m.queue)
-	if before == 0 || before < m.limits.MaxQueued || n == 0 && m.now < m.s.out.queue.purged+purgeInterval {
+	if before == 0 || before < m.limits.MaxQueued || n == 0 && m.now < m.s.out.queue.expiry.scannedAt+fullScanPause {
 		return false
 	}
 	m.queue = slices.DeleteFunc(m.queue, func(l *modelOutbound) bool { return l.m.Expired(m.now) })

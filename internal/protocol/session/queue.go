@@ -19,10 +19,8 @@ type queue struct {
 	deferred int
 	// extra is the amount by which the queue limits are raised while a backlog of deferred messages
 	// drains; see Session.Defer.
-	extra struct{ n, bytes int }
-	// The expires field is a lower bound on the earliest expiry time of a queued message, or 0 if
-	// no message expires. The purged field is the time of the last scan for expired messages.
-	expires, purged int64
+	extra  struct{ n, bytes int }
+	expiry queueExpiry
 	// burstUntil is the time at which the queue must stop growing beyond Limits.MaxQueued, or 0 if
 	// no burst is in progress; see Session.chooseQueueLimit.
 	burstUntil int64
@@ -36,10 +34,13 @@ func (q *queue) push(e outboundMessage) {
 	if q.n == len(q.ring) {
 		q.resizeRing(max(4, 2*len(q.ring)))
 	}
+	if q.n == 0 {
+		q.expiry.reset()
+	}
 	q.n++
 	*q.at(q.n - 1) = e
 	q.count(&e, 1)
-	q.trackExpiry(&e)
+	q.expiry.track(&e)
 }
 
 // resizeRing moves the entries to a ring of the given size, which must be a power of two.
@@ -49,12 +50,6 @@ func (q *queue) resizeRing(size int) {
 		ring[i] = *q.at(i)
 	}
 	q.ring, q.head = ring, 0
-}
-
-func (q *queue) trackExpiry(e *outboundMessage) {
-	if at := e.expires(); at != 0 && (q.expires == 0 || at < q.expires) {
-		q.expires = at
-	}
 }
 
 // count adds an entry to the totals if n is 1, or subtracts it if n is -1.

@@ -80,23 +80,6 @@ func (s *Session) retransmit(now int64) (Delivery, *message.Message, bool) {
 	return d, sl.m, true
 }
 
-// purgeInterval is the minimum time between scans for expired messages, in milliseconds. It avoids
-// scanning a long queue for every new message.
-const purgeInterval = 1000
-
-// purge drops the expired messages from the queue and returns how many it dropped.
-func (s *Session) purge(now int64) (n int) {
-	q := &s.out.queue
-	q.expires, q.purged = 0, now
-	return s.filterQueue(drop.Expired, func(e *outboundMessage) bool {
-		if e.isExpired(now) {
-			return false
-		}
-		q.trackExpiry(e)
-		return true
-	})
-}
-
 // DropUnauthorized drops the messages for which the given function returns false. It may be passed
 // a stub. It examines the queued messages, and the QoS 1 messages that were in flight on an earlier
 // connection and have not been retransmitted. A QoS 2 exchange that has begun must be completed

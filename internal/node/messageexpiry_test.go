@@ -1,0 +1,95 @@
+package node
+
+import (
+	"fmt"
+	"testing"
+
+	"github.com/millrace-mq/millrace/internal/config"
+	"github.com/millrace-mq/millrace/internal/node/storage"
+	"github.com/millrace-mq/millrace/internal/protocol/drop"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/internal/store/sessionstore"
+	"github.com/millrace-mq/millrace/test/wire"
+)
+
+// expiring returns a QoS 1 message with a Message Expiry Interval.
+func expiring(topic, payload string, seconds uint32) wire.Publish {
+	return wire.Publish{Topic: topic, Payload: payload, QoS: 1, Props: []wire.Prop{wire.Num(wire.MessageExpiry, seconds)}}
+}
+
+// storedPayloads is a sessionstore.LoadVisitor that lists all stored messages.
+type storedPayloads struct {
+	visitor
+	list []string
+}
+
+func (s *storedPayloads) Session(_ uint64, n *session.Snapshot) error {
+	for _, o := range append(n.Inflight, n.Waiting...) {
+		s.list = append(s.list, string(o.Message.Payload))
+	}
+	return nil
+}
+
+// stopAndExpectStored stops the node, and checks the payloads in its sessions and retained store.
+func (t *tight) stopAndExpectStored(want string) {
+	t.Helper()
+	t.must(t.node.Stop(t.Context()))
+	var stored storedPayloads
+	stored.visitor = func(m *message.Message) { stored.list = append(stored.list, string(m.Payload)) }
+	withStore(t, testConfig(t.dir).Completed(), func(s *storage.Storage) {
+		for i := range sessionstore.Shards {
+			t.must(s.Sessions.Set.Shard(i).Load(&stored))
+		}
+	})
+	if got := fmt.Sprint(stored.list); got != want {
+		t.Errorf("the disk has the messages %s, want %s", got, want)
+	}
+}
+
+// startLimited starts a node in t.dir that has enough disk space.
+func (t *tight) startLimited() {
+	t.disk.free.Store(4 << 30)
+	t.node = start(t.T, t.dir, func(c *config.Config) {
+		c.Storage.MinFree, c.History.Enabled = 1<<30, false
+	}, OnDisk(storage.Disk{Log: t.disk}))
+}
+
+// Expired messages leave an offline session and the disk without any further packet. A message that
+// was already sent stays ([MQTT-3.3.2-5]).
+func TestExpiredMessagesLeaveOfflineSession(t *testing.T) {
+	for _, when := range []string{"running", "low disk", "restart"} {
+		t.Run(when, func(t *testing.T) {
+			t.Parallel()
+			n := &tight{T: t, dir: t.TempDir(), disk: &limited{}}
+			n.startLimited()
+			device, publisher := join(t, n.node, "device", true), join(t, n.node, "p", false)
+			device.Subscribe("commands", 1)
+			publisher.Publish(expiring("commands", "sent", 2))
+			device.Expect(wire.PUBLISH)
+			device.Leave()
+			publisher.Publish(expiring("commands", "later", 3600))
+			publisher.Publish(expiring("commands", "second", 3))
+			publisher.Publish(wire.Publish{Topic: "commands", Payload: "never", QoS: 1})
+			publisher.Publish(expiring("commands", "first", 2))
+			retained := expiring("state", "retained", 2)
+			retained.Retain = true
+			publisher.Publish(retained)
+			switch when {
+			case "low disk":
+				n.setFreeSpace(1<<29, true)
+			case "restart":
+				n.must(n.node.Stop(t.Context()))
+				n.startLimited()
+			}
+			b := n.node.broker
+			n.waitUntil("the messages have expired", func() bool {
+				return b.Directory.Client("device", 1).Waiting == 2 && b.State().RetainedMessages == 0
+			})
+			if got := b.Drops().Count(drop.Expired); got != 2 {
+				t.Errorf("%d messages are reported as expired, want 2", got)
+			}
+			n.stopAndExpectStored("[sent later never]")
+		})
+	}
+}
