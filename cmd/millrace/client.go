@@ -23,7 +23,7 @@ const clientsPath, bansPath = "/api/v1/clients", "/api/v1/bans"
 func clientCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "client",
-		Short: "List, inspect, disconnect and ban clients",
+		Short: "List, inspect, disconnect, purge and ban clients",
 		Long: `Manage the MQTT clients of a running node or cluster through the admin API. In a cluster, each
 command covers all nodes.
 
@@ -32,7 +32,7 @@ With -o json, each command prints one JSON object per line.`,
 		Args:    argRange(0, 0),
 		RunE:    func(c *cobra.Command, _ []string) error { return c.Help() },
 	}
-	c.AddCommand(clientListCommand(), clientShowCommand(), clientDisconnectCommand(), clientBanCommand(), clientUnbanCommand(), clientBansCommand())
+	c.AddCommand(clientListCommand(), clientShowCommand(), clientDisconnectCommand(), clientPurgeCommand(), clientBanCommand(), clientUnbanCommand(), clientBansCommand())
 	return c
 }
 

@@ -41,7 +41,7 @@ var adminChecks = []adminCheck{
 	{"invalidation", (*adminRig).checkInvalidation, false, []string{"POST access/invalidate"}},
 	{"bans", (*adminRig).checkBanAndPurge, false, []string{"PUT bans/{kind}/{value}", "DELETE bans/{kind}/{value}"}},
 	{"tenants", (*adminRig).checkTenants, false, []string{"POST tenants/{tenant}/suspend", "POST tenants/{tenant}/resume", "DELETE tenants/{tenant}"}},
-	{"sessions", (*adminRig).checkSessions, false, []string{"DELETE clients/{client}", "DELETE sessions/{client}"}},
+	{"sessions", (*adminRig).checkSessions, false, []string{"DELETE clients/{client}", "POST sessions/{client}/purge", "DELETE sessions/{client}"}},
 	{"messages", (*adminRig).checkMessages, false, []string{"POST messages", "DELETE retained", "DELETE history/messages"}},
 	{"traces", (*adminRig).checkTraces, false, []string{"POST traces", "DELETE traces/{trace}"}},
 	{"import", (*adminRig).checkImport, false, []string{"POST mosquitto-import"}},
@@ -338,9 +338,15 @@ func (r *adminRig) checkTenants() {
 
 func (r *adminRig) checkSessions() {
 	device := r.join(r.other, wire.Connect{ClientID: "device"})
+	device.Subscribe("open/command", 1)
 	r.change("DELETE clients/device", "")
 	expectClosed(device)
 	r.expect("clients/device", `"connected":false`)
+	r.change("POST messages", `{"topic": "open/command", "payload": "stale", "qos": 1}`)
+	if purged := decodeAs[admin.Purged](r, r.change("POST sessions/device/purge", "")); purged.Dropped != 1 {
+		r.t.Errorf("the purge has deleted %d messages, want 1", purged.Dropped)
+	}
+	r.expect("clients/device", `"subscriptions":1,"in_flight":0,"waiting":0`)
 	r.change("DELETE sessions/device", "")
 	r.expect("sessions?id=device", `{"items":[]}`)
 }

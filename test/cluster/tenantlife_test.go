@@ -131,6 +131,7 @@ var tenantRequests = []string{
 	"GET queues/{T}:jobs", "GET queues/{T}:jobs/partitions", "GET queues/{T}:jobs/messages", "GET queues/{T}:jobs/groups",
 	"POST queues/{T}:jobs/pause", "POST queues/{T}:jobs/resume", "POST queues/{T}:jobs/purge",
 	`POST queues/{T}:jobs/groups/default/seek {"to": "latest"}`, "DELETE queues/{T}:jobs/groups/default",
+	"POST sessions/$tenants%2F{T}%2Fsleeper1/purge",
 	"DELETE clients/$tenants%2F{T}%2Fdoor", "DELETE sessions/$tenants%2F{T}%2Fsleeper1", "DELETE retained?filter=$tenants/{T}/%23",
 }
 

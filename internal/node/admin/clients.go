@@ -197,6 +197,7 @@ func (a *api) registerClientEndpoints() {
 	registerStream(a, endpoint{request: "GET " + prefix + "client-batches", role: Viewer, summary: "List clients in an internal binary format for the command line; other programs should use /clients"}, "application/octet-stream", a.writeClientBatch)
 	registerJSON(a, endpoint{request: "GET " + s, role: Viewer, summary: "List clients with a persistent session"}, a.clients(true))
 	registerAction(a, endpoint{request: "DELETE " + s + "/{client}", role: Operator, summary: "Delete a session with its queued messages, and disconnect the client"}, a.disconnect(true))
+	registerJSON(a, endpoint{request: "POST " + s + "/{client}/purge", role: Operator, summary: "Delete the queued messages of a session, and keep its subscriptions and its connection"}, a.purgeSession)
 	registerJSON(a, endpoint{request: "GET " + prefix + "subscriptions", role: Viewer, summary: "List subscriptions by client, topic filter or matching topic"}, a.subscriptions)
 	registerJSON(a, endpoint{request: "GET " + prefix + "usage", role: Viewer, summary: "List quota usage per client, per user and per quota; entries with no usage are omitted"}, a.usage)
 	registerJSON(a, endpoint{request: "GET " + prefix + "refusals", role: Viewer, summary: "List recent client errors and refusals with their reasons, newest first"}, a.refusals)
@@ -305,11 +306,16 @@ func (a *api) disconnect(ends bool) func(context.Context, *ClientParams) error {
 	return func(ctx context.Context, in *ClientParams) error {
 		found, err := a.disconnectClient(ctx, in.Client, ends)
 		if err == nil && !found {
-			responses, _, _ := a.callOwners(ctx, "", &clientsRPCRequest{Client: in.Client, Suggests: true})
-			return errNoClient(in.Client, responses, nil)
+			return a.explainMissingClient(ctx, in.Client)
 		}
 		return err
 	}
+}
+
+// explainMissingClient returns the error for a client that no node has.
+func (a *api) explainMissingClient(ctx context.Context, id string) error {
+	responses, _, _ := a.callOwners(ctx, "", &clientsRPCRequest{Client: id, Suggests: true})
+	return errNoClient(id, responses, nil)
 }
 
 func (a *api) subscriptions(ctx context.Context, in *struct {

@@ -22,8 +22,8 @@ import (
 
 // This file merges the clients and subscriptions of all nodes of a cluster.
 
-// clientsRPCRequest requests a page of a node's clients or subscriptions, or looks up or
-// disconnects one client.
+// clientsRPCRequest requests a page of a node's clients or subscriptions, or looks up,
+// disconnects or purges one client.
 type clientsRPCRequest struct {
 	Clients       *ClientQuery       `json:",omitempty"`
 	Subscriptions *subscriptionQuery `json:",omitempty"`
@@ -35,6 +35,7 @@ type clientsRPCRequest struct {
 	Suggests   bool // list the tenants that have a client with this ID
 	Disconnect bool
 	Ends       bool // if Disconnect is set, also delete the client's session
+	Purge      bool `json:",omitempty"` // delete the session's queued messages
 }
 
 type subscriptionQuery struct{ Client, Filter, Topic string }
@@ -46,6 +47,7 @@ type clientsRPCResponse struct {
 	Client        *ClientDetail
 	InTenants     []string `json:",omitempty"`
 	Found         bool
+	Dropped       uint64 `json:",omitempty"` // number of messages that Purge has deleted
 	// Uncommitted means that the node could not confirm that a session's change was committed.
 	Uncommitted bool `json:",omitempty"`
 	// Shards is the bit mask of the session shards that the node served throughout the request.
@@ -91,6 +93,11 @@ func (nc *NodeComponents) handleClientsRPC(ctx context.Context, q *clientsRPCReq
 		defer cancel()
 		found, err := nc.Broker.Disconnect(limited, q.Client, q.Ends)
 		a.Found, a.Uncommitted = found, err != nil
+	case q.Purge:
+		limited, cancel := context.WithTimeout(ctx, peerRPCTimeout-time.Second/2)
+		defer cancel()
+		dropped, found, err := nc.Broker.PurgeSession(limited, q.Client)
+		a.Dropped, a.Found, a.Uncommitted = uint64(dropped), found, err != nil
 	default:
 		a.Client = nc.localClient(q.Client)
 		if q.Suggests && a.Client == nil {
@@ -344,12 +351,13 @@ func (nc *NodeComponents) disconnectClient(ctx context.Context, id string, ends 
 	if err != nil {
 		return false, err
 	}
-	return q.disconnectOutcome(responses, missing)
+	return q.changeOutcome(responses, missing)
 }
 
-// disconnectOutcome combines the responses to a request with Disconnect set. A deletion needs the
-// response of the session's owner, and "not found" also needs those of all other nodes.
-func (q *clientsRPCRequest) disconnectOutcome(responses []nodeResponse[clientsRPCResponse], missing []string) (found bool, err error) {
+// changeOutcome combines the responses to a request with Disconnect or Purge set. A deletion or
+// a purge needs the response of the session's owner, and "not found" also needs those of all other
+// nodes.
+func (q *clientsRPCRequest) changeOutcome(responses []nodeResponse[clientsRPCResponse], missing []string) (found bool, err error) {
 	for _, r := range responses {
 		if r.value.Uncommitted {
 			return false, &Failure{
@@ -359,7 +367,7 @@ func (q *clientsRPCRequest) disconnectOutcome(responses []nodeResponse[clientsRP
 		}
 		found = found || r.value.Found
 	}
-	if len(missing) == 0 || found && (!q.Ends || q.uncoveredShards(responses) == 0) {
+	if len(missing) == 0 || found && (!q.Ends && !q.Purge || q.uncoveredShards(responses) == 0) {
 		return found, nil
 	}
 	return false, &Failure{

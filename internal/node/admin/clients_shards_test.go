@@ -20,7 +20,7 @@ func TestSessionDeletionNeedsTheOwner(t *testing.T) {
 		"not found, and no owner": {clientsRPCResponse{Shards: ^own}, []string{describeOwners(own)}, false, true},
 		"not found anywhere":      {clientsRPCResponse{Shards: own}, nil, false, false},
 	} {
-		found, err := q.disconnectOutcome([]nodeResponse[clientsRPCResponse]{{"n1", &c.response}}, c.missing)
+		found, err := q.changeOutcome([]nodeResponse[clientsRPCResponse]{{"n1", &c.response}}, c.missing)
 		if found != c.found || (err != nil) != c.fails {
 			t.Errorf("%s: got %v, %v", name, found, err)
 		}

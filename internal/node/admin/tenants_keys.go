@@ -17,6 +17,7 @@ var tenantOperations = map[string]string{
 
 	"GET clients": "id", "GET client-batches": "id", "GET sessions": "id", "GET subscriptions": "client",
 	"GET clients/{client}": "client", "GET clients/{client}/connections": "client", "DELETE clients/{client}": "client", "DELETE sessions/{client}": "client",
+	"POST sessions/{client}/purge": "client",
 
 	"GET retained": "under", "GET retained/messages": "filter", "GET retained/message": "topic", "DELETE retained": "filter",
 	"GET history/messages": "filter", "GET history/retained": "filter",

@@ -29,6 +29,7 @@ const (
 	QueuePurged
 	Undeliverable
 	QueueFiltered
+	SessionPurged
 
 	// Reasons is the number of reasons.
 	Reasons
@@ -86,6 +87,8 @@ var reasons = [Reasons]struct {
 		"The message was already in a dead-letter queue, and a consumer rejected it or could not receive it. A message cannot be dead-lettered twice."},
 	QueueFiltered: {"queue_filtered", "excluded by filter", true,
 		"A message in a work queue did not match the filter of any consumer group."},
+	SessionPurged: {"session_purged", "session purged", true,
+		"An operator purged the subscriber's session before the message was delivered."},
 }
 
 // Label returns the value of the reason label of millrace_messages_dropped_total.

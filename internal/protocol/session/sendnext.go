@@ -85,7 +85,22 @@ func (s *Session) retransmit(now int64) (Delivery, *message.Message, bool) {
 // connection and have not been retransmitted. A QoS 2 exchange that has begun must be completed
 // (4.3.3). Each drop is reported with the reason drop.NotAuthorized. DropUnauthorized returns the
 // number of drops.
-func (s *Session) DropUnauthorized(may func(*message.Message) bool) (n int) {
+func (s *Session) DropUnauthorized(may func(*message.Message) bool) int {
+	return s.dropUnsent(drop.NotAuthorized, may)
+}
+
+// Purge drops all messages that DropUnauthorized examines, with the reason drop.SessionPurged, and
+// returns their number. If the client is connected, the caller must then call Next.
+func (s *Session) Purge() int {
+	n := s.dropUnsent(drop.SessionPurged, func(*message.Message) bool { return false })
+	if s.out != nil {
+		s.releaseQueueMemory()
+	}
+	return n
+}
+
+// dropUnsent implements DropUnauthorized for any reason.
+func (s *Session) dropUnsent(why drop.Reason, may func(*message.Message) bool) (n int) {
 	o := s.out
 	if o == nil {
 		return 0
@@ -94,12 +109,12 @@ func (s *Session) DropUnauthorized(may func(*message.Message) bool) (n int) {
 		sl := &o.slots[id-1]
 		next = sl.next
 		if sl.qos == 1 && !sl.live && !sl.held && sl.token == 0 && sl.m != nil && !may(sl.m) {
-			s.discard(id, sl, drop.NotAuthorized)
+			s.discard(id, sl, why)
 			n++
 		}
 	}
 	if o.queue.n > 0 {
-		n += s.filterQueue(drop.NotAuthorized, func(e *outboundMessage) bool { return may(e.m) })
+		n += s.filterQueue(why, func(e *outboundMessage) bool { return may(e.m) })
 	}
 	return n
 }

@@ -130,6 +130,7 @@ const drops: Record<string, string> = {
   not_authorized: 'authorization revoked',
   rejected: 'rejected by the subscriber',
   session_ended: 'session ended with queued messages',
+  session_purged: 'session purged by an operator',
   unacknowledged: 'session ended with unacknowledged messages',
   replay_overflow: 'buffer full during history replay',
   no_group_member: 'shared subscription has no members',
