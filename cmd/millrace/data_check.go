@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/millrace-mq/millrace"
+	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/platform/vfs"
 )
 
@@ -121,17 +122,4 @@ func printData(w io.Writer, rep *millrace.DataReport) error {
 }
 
 // formatBytes formats a byte count with a binary unit, such as "1.5 MiB".
-func formatBytes(n int64) string {
-	const unit = 1 << 10
-	if n < unit {
-		return fmt.Sprintf("%d B", n)
-	}
-	value, name := float64(n)/unit, "KiB"
-	for _, next := range []string{"MiB", "GiB", "TiB"} {
-		if value < unit {
-			break
-		}
-		value, name = value/unit, next
-	}
-	return fmt.Sprintf("%.1f %s", value, name)
-}
+func formatBytes(n int64) string { return config.Size(n).Rounded() }

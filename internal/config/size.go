@@ -55,6 +55,22 @@ func (s Size) String() string {
 	return strconv.FormatInt(int64(s), 10)
 }
 
+// Rounded formats the size for display, with a binary unit and one decimal, such as "1.5 MiB".
+func (s Size) Rounded() string {
+	const unit = 1 << 10
+	if s < unit {
+		return fmt.Sprintf("%d B", int64(s))
+	}
+	value, name := float64(s)/unit, "KiB"
+	for _, next := range []string{"MiB", "GiB", "TiB"} {
+		if value < unit {
+			break
+		}
+		value, name = value/unit, next
+	}
+	return fmt.Sprintf("%.1f %s", value, name)
+}
+
 const day = 24 * time.Hour
 
 // ParseDuration is like time.ParseDuration, but also accepts the unit d (24 hours) and rejects

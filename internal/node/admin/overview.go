@@ -115,6 +115,7 @@ func (p *Point) UnmarshalJSON(text []byte) error {
 
 func (a *api) registerMonitorEndpoints() {
 	registerJSON(a, endpoint{request: "GET " + prefix + "overview", role: Viewer, summary: "Get the health, activity and active alarms of the cluster or of one node"}, a.overview)
+	registerJSON(a, endpoint{request: "GET " + prefix + "disk", role: Viewer, summary: "Get the disk usage of each node by queue, backlog, connector and other data"}, a.diskUsage)
 	registerJSON(a, endpoint{request: "GET " + prefix + "timeline", role: Viewer, summary: "List past alarms and node changes, newest first; for an admin, also versions of the settings and admin actions"}, a.listTimeline)
 	registerJSON(a, endpoint{request: "GET " + prefix + "explain", role: Viewer, summary: "Explain why a client was refused or disconnected, or what happened to a message"}, a.explain)
 	registerJSON(a, endpoint{request: "GET " + prefix + "history", role: Viewer, summary: "Get metric time series"}, a.timeSeries)

@@ -144,6 +144,7 @@ type Sample struct {
 	LogSyncTime uint64    `metric:"log_sync_seconds_total" unit:"us" help:"Total time spent syncing the write-ahead log. Divide by millrace_log_syncs_total to get the mean sync latency."`
 	LogSegments [3]uint64 `metric:"log_segments" label:"kind" values:"hot,cold,free" help:"Segment files of the write-ahead log. 'hot' files are in active use, 'cold' files hold long-lived backlog, and 'free' files are ready for reuse."`
 	DiskFree    uint64    `metric:"disk_free_bytes" help:"Free space on the disk of node.data_dir, including reusable log segments."`
+	DiskUsed    [7]uint64 `metric:"disk_used_bytes" label:"kind" values:"queue,backlog,connector,sessions,retained,history,reclaimable" help:"Estimated disk space of the write-ahead log and the session store, by kind of data. 'backlog': backlogs of shared subscription groups. 'reclaimable': deleted data that waits to be freed, and log space that is allocated for reuse."`
 	DiskMinFree uint64    `metric:"disk_min_free_bytes" help:"Value of storage.min_free. When free disk space falls below this value, messages that need to be stored are rejected."`
 	LogFull     uint64    `metric:"log_full" help:"Becomes 1 when free disk space falls below storage.min_free, and returns to 0 when free space rises to storage.resume_free. While the value is 1, messages that need to be stored are rejected."`
 

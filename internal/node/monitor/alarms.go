@@ -134,9 +134,9 @@ func (a *alarms) checkDiskAndMemory(p *Sources, s *metrics.Sample) {
 	case p.Store.Err() != nil:
 		a.add("disk_failed", "critical", "", "the disk failed and no more data can be stored; see the log for details")
 	case s.LogFull == 1:
-		a.add("disk_full", "critical", "", "free disk space is below storage.min_free; messages that need to be stored are rejected")
+		a.add("disk_full", "critical", "", "free disk space is below storage.min_free; messages that need to be stored are rejected. %s", describeDiskUsage(p.Store.Usage()))
 	case s.DiskFree < 2*s.DiskMinFree:
-		a.add("disk_low", "warning", "", "free disk space is low: less than twice storage.min_free")
+		a.add("disk_low", "warning", "", "free disk space is low: less than twice storage.min_free. %s", describeDiskUsage(p.Store.Usage()))
 	}
 	if s.TablesFailing == 1 {
 		a.add("tables_failing", "critical", "", "failed to write session state to disk; retrying")

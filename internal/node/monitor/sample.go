@@ -106,6 +106,9 @@ func (m *Monitor) sampleDisk(s *metrics.Sample) {
 	s.LogBytes, s.LogRecords, s.LogSyncs, s.LogSyncTime = uint64(l.Written), uint64(l.Records), uint64(l.Syncs), uint64(l.SyncTime.Microseconds())
 	s.LogSegments = [3]uint64{uint64(l.HotSegments), uint64(l.ColdSegments), uint64(l.FreeSegments)}
 	s.DiskFree, s.DiskMinFree = uint64(max(0, st.WAL.FreeBytes())), uint64(st.MinFree())
+	for kind, bytes := range st.Usage().ByKind {
+		s.DiskUsed[kind] = uint64(bytes)
+	}
 	damage := st.ReportDamage()
 	s.DamagedFiles, s.QuarantinedDirs = uint64(len(damage.Problems)), uint64(len(damage.Quarantined))
 	s.LogRepairs, s.Scrubs = damage.Repairs, damage.Scrubs

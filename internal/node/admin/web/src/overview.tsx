@@ -3,6 +3,7 @@ import { type Alarm, Alarms } from './alarms'
 import { withQuery } from './client'
 import { useData, useList } from './data'
 import { Chart, Charts } from './chart'
+import { DiskUsers } from './disk'
 import { brief, byteRate, bytes, count, duration, rate, wait } from './format'
 import { NodeFilter, NodeLoad, nodeOf, type NodeSummary } from './nodes'
 import { type Refusal, Refusals } from './refusals'
@@ -80,6 +81,7 @@ export function OverviewPage({ route }: { route: Route }) {
       <Section title="Recent errors" note={refusals?.items.length ? <a href={href(['explain'])}>View all</a> : undefined}>
         <Refusals rows={refusals?.items} />
       </Section>
+      <DiskUsers node={node} whole={!!whole} />
       <div class="columns">
         <Section title="Dropped messages" note={<a href={href(['clients'], { waiting: 1, connected: 'true' })}>View slow subscribers</a>}><Reasons label="Dropped messages" of={o.dropped} words={drops} /></Section>
         <Section title="Refused requests" note="since node start"><Reasons label="Refused requests" of={o.refused} words={refusalLabels} /></Section>
