@@ -35,7 +35,7 @@ func TestCheckpoint(t *testing.T) {
 	add("in memory")
 	seen := uint64(0)
 	c, err := s.Checkpoint("copy", func() error {
-		if s.flush.TryLock() {
+		if len(s.flush) == 0 {
 			t.Error("more can be promised while the log is taken")
 		}
 		seen = s.Durable(testShard)

@@ -208,10 +208,9 @@ func TestStalledImportDoesNotBlockStore(t *testing.T) {
 	_, _ = w.Write(contents[:len(contents)/2])
 	// Returns once the first half has been written to a table.
 	_, _ = w.Write(contents[len(contents)/2:][:1])
-	if !to.flush.TryLock() {
+	if len(to.flush) > 0 {
 		t.Error("no tables can be written meanwhile")
 	} else {
-		to.flush.unlock()
 		if err := to.Import(6, bytes.NewReader(from.export(6))); err != nil || to.dump(6) != from.dump(6) {
 			t.Errorf("another shard differs: %v", err)
 		}
