@@ -257,8 +257,7 @@ type UserQuota struct {
 	MaxQueues int `yaml:"max_queues" min:"0" max:"1000000"`
 
 	// Size limit (max_bytes) of each queue that the user auto-creates, unless
-	// queues.defaults.max_bytes is lower. Settled messages that follow a pending message use
-	// additional disk space; see "Size limits and disk space" in docs/messaging/queues.md.
+	// queues.defaults.max_bytes is lower.
 	MaxQueueBytes Size `yaml:"max_queue_bytes" min:"0" max:"1024TiB"`
 }
 

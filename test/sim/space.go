@@ -342,29 +342,27 @@ func (r *fillRun) consume(ctx context.Context) {
 		r.lock.Lock()
 		r.consumer = c
 		r.lock.Unlock()
-		// Each failover repeats the kept messages. The consumer reconnects before they fill its window.
-		for held := 0; held < fillWindow; {
-			m, err := c.Receive(ctx)
-			if err != nil {
-				break
-			}
+		held := map[int]*mqtt.Publish{}
+		for m, err := c.Receive(ctx); err == nil; m, err = c.Receive(ctx) {
 			number := int(binary.BigEndian.Uint32(m.Payload))
 			if !bytes.Equal(m.Payload, r.payload(number)) {
 				r.reportViolation(ruleLost, "", "%s receives message %d with a different payload", r.name, number)
 			}
 			r.lock.Lock()
-			isKept := r.isKept(number)
+			isKept := r.isKept(number) && held[number] == nil // copies from failovers would fill the window
 			if !isKept {
 				r.processed[number] = true
 				delete(r.pending, number)
 			}
 			r.lock.Unlock()
 			if isKept {
-				held++
-			} else {
-				_ = c.Ack(m, mqtt.Success) // Receive reports the error
-				r.pace()
+				held[number] = m
+				continue
+			} else if earlier := held[number]; earlier != nil {
+				_ = c.Ack(earlier, mqtt.Success) // fails if it was acknowledged with another copy
 			}
+			_ = c.Ack(m, mqtt.Success) // Receive reports the error
+			r.pace()
 		}
 		c.Close()
 	}
