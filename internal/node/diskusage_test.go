@@ -68,7 +68,8 @@ func TestDiskUsageIsAttributed(t *testing.T) {
 		return strings.Contains(text, "queue orders (4.9 MiB)") && strings.Contains(text, "millrace queue purge orders")
 	})
 	n.node.store.Queues.Find([]byte("orders")).Purge(func(uint64, error) {})
-	want["queue orders"] = 0
+	n.expectPurged("offline", 20)
+	want["queue orders"], want["sessions "] = 0, 0
 	n.waitUntil("the purged data is not live", isAttributed)
 }
 

@@ -101,12 +101,13 @@ func (u *shardUsage) update(f func()) {
 }
 
 // estimate returns the live bytes, assuming that the records removed since the last measurement had
-// the average size.
-func (u *shardUsage) estimate() (sessions, retained int64) {
+// the average size. isCautious ignores the removals before the first measurement even if the shard
+// has no tables.
+func (u *shardUsage) estimate(isCautious bool) (sessions, retained int64) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	sessions, retained = u.last.sessionBytes+u.since.sessionBytes, u.last.retainedBytes+u.since.retainedBytes
-	if u.last.at.IsZero() {
+	if u.last.at.IsZero() && (isCautious || u.tableBytes > 0) {
 		return max(sessions, u.tableBytes-retained), retained
 	}
 	left := max(0, 1-float64(u.since.removed)/float64(max(1, u.last.records+u.since.added)))
@@ -136,7 +137,7 @@ type Usage struct {
 func (s *Store) Usage() Usage {
 	u := Usage{Files: s.fileBytes.Load()}
 	for _, m := range s.machines {
-		sessions, retained := m.usage.estimate()
+		sessions, retained := m.usage.estimate(false)
 		u.Sessions, u.Retained = u.Sessions+sessions, u.Retained+retained
 	}
 	if live, limit := u.Sessions+u.Retained, u.Files+s.unflushed.Load(); live > limit { // tables are compressed
@@ -148,7 +149,7 @@ func (s *Store) Usage() Usage {
 
 // StateBytes estimates the size of a shard's live records before compression. It does not block.
 func (s *Store) StateBytes(shard int) int64 {
-	sessions, retained := s.machines[shard].usage.estimate()
+	sessions, retained := s.machines[shard].usage.estimate(true)
 	return sessions + retained
 }
 
