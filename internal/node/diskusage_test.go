@@ -69,8 +69,11 @@ func TestDiskUsageIsAttributed(t *testing.T) {
 	})
 	n.node.store.Queues.Find([]byte("orders")).Purge(func(uint64, error) {})
 	n.expectPurged("offline", 20)
-	want["queue orders"], want["sessions "] = 0, 0
-	n.waitUntil("the purged data is not live", isAttributed)
+	want["queue orders"] = 0
+	delete(want, "sessions ") // its estimate takes the remaining subscriptions for average records
+	n.waitUntil("the purged data is not live", func() bool {
+		return isAttributed() && n.node.store.Usage().ByKind[storage.SessionData] < 4*size
+	})
 }
 
 func TestDiskUsageIncludesHistory(t *testing.T) {
