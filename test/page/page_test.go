@@ -193,6 +193,7 @@ func TestOverview(t *testing.T) {
 	s.connects("lamp")
 	p := open(t, s.url, "/")
 	p.sees("Messages in", "Broker latency", "Clients 1", "Queue depth 3", "Messages per second", "127.0.0.1:")
+	p.sees("Disk usage", "Queue orders", "millrace queue purge orders")
 	const whole = `[...document.querySelectorAll('.chart')].every(c =>
 		c.querySelector('.u-over').getBoundingClientRect().bottom + 5 < c.querySelector('.u-wrap').getBoundingClientRect().bottom)`
 	if !p.until(`document.querySelectorAll('canvas').length === 6`) || !evaluate[bool](p, whole) {
