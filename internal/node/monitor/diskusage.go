@@ -28,6 +28,8 @@ func describeDiskUsage(u storage.DiskUsage) string {
 		named = append(named, fmt.Sprintf("%s (%s)", name, config.Size(item.Bytes).Rounded()))
 		if command := item.PurgeCommand(); advice == "" && command != "" {
 			advice = fmt.Sprintf(` To delete the messages of %s, run "%s".`, name, command)
+		} else if advice == "" && item.Kind == storage.HistoryData {
+			advice = " To shrink the message history, lower history.max_bytes and restart the node."
 		}
 	}
 	if len(named) == 0 {

@@ -18,6 +18,7 @@ func TestDiskAlarmNamesLargestItems(t *testing.T) {
 		`Largest: reclaimable space (9.0 MiB), backlog $share/g/# (8.0 MiB). To delete the messages of backlog $share/g/#, run "millrace group purge '$share/g/#'".`: {
 			item(storage.ReclaimableData, "", 9), item(storage.BacklogData, "$share/g/#", 8),
 		},
+		"lower history.max_bytes": {item(storage.HistoryData, "", 9), item(storage.QueueData, "orders", 8)},
 		// A client must not get a command into an operator's shell.
 		`backlog "$share/g/';reboot;'", run "millrace group purge GROUP".`: {item(storage.BacklogData, "$share/g/';reboot;'", 1)},
 		`Largest: reclaimable space (9.0 MiB). For details`:                {item(storage.ReclaimableData, "", 9)},

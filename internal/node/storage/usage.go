@@ -43,8 +43,9 @@ type UsageItem struct {
 	Bytes int64
 }
 
-// PurgeCommand returns the shell command that deletes the item's data, or "" for ReclaimableData.
-// A word in capitals is a placeholder.
+// PurgeCommand returns the shell command that deletes the item's data. A word in capitals is a
+// placeholder. It returns "" for ReclaimableData, and for HistoryData, whose deleted messages keep
+// their space.
 func (i UsageItem) PurgeCommand() string {
 	switch i.Kind {
 	case QueueData:
@@ -63,8 +64,6 @@ func (i UsageItem) PurgeCommand() string {
 		return "millrace client purge CLIENT"
 	case RetainedData:
 		return "millrace pub -r -q 1 --empty TOPIC"
-	case HistoryData:
-		return "millrace history forget '#'"
 	}
 	return ""
 }
