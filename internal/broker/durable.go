@@ -385,8 +385,8 @@ func (d *durableSession) ackLater(w *Worker, connection *Connection, kind mqtt.T
 // remaining space is reserved for operations that free space.
 var errLowDisk = &mqtt.Error{Code: mqtt.QuotaExceeded, Reason: "the disk is nearly full: cannot store new sessions or subscriptions"}
 
-// LacksSpaceForLease reports whether a QoS 2 message from a queue or a backlog must wait, because the
-// session would have to store it first. The caller must hold the client's mutex.
+// LacksSpaceForLease reports whether a QoS 2 message from a queue or a backlog must wait, because
+// the session would have to store it first. The caller must hold the client's mutex.
 func (w *Worker) LacksSpaceForLease(c *Client) bool {
 	return c.durable != nil && !w.b.sessions.HasRoomForLeased()
 }

@@ -405,6 +405,7 @@ func TestTakeoverDoesNotLiftTheRateLimit(t *testing.T) {
 	}
 }
 
+// A delayed message cannot make a tenant store more than its quota, and blocks no publish.
 func TestQuotaLimitsTheSettledMessagesOfAQueue(t *testing.T) {
 	const limit, size = 64 << 10, 16 << 10
 	r := newTenantRig(t, func(c *config.Config) {
@@ -418,12 +419,17 @@ func TestQuotaLimitsTheSettledMessagesOfAQueue(t *testing.T) {
 	}
 	publish("pins the log", wire.User("delay", "8760h"))
 	payload := strings.Repeat("x", size)
-	for stored := size; publish(payload); stored += size {
-		if stored > 5*limit {
-			t.Fatalf("a queue with a quota of %d bytes keeps %d", limit, stored)
+	for range 20 * limit / size {
+		if !publish(payload) {
+			t.Fatal("settled messages count against the quota")
 		}
 		reader.Deliver("$queue/jobs", payload)
 	}
+	(&tight{T: t}).waitUntil("the settled messages are freed", func() bool {
+		var queue admin.Queue
+		_, body := r.request("", "GET queues/a:jobs")
+		return json.Unmarshal([]byte(body), &queue) == nil && queue.Bytes > 0 && queue.Bytes <= 2*limit
+	})
 }
 
 func TestWillsCannotExceedRetainedQuota(t *testing.T) {

@@ -49,7 +49,8 @@ type Partition struct {
 		// awaitingQueue holds dead letters while the dead-letter queue is being created. It is
 		// non-nil during that time.
 		awaitingQueue []*deadLetter
-		// settledBefore is the lowest result of Machine.SettledBytes since the last signal of Set.Wasteful.
+		// settledBefore is the lowest result of Machine.SettledBytes since the last signal of
+		// Set.Wasteful.
 		settledBefore uint64
 		// droppedLetters counts the dead letters that this node has dropped since it started.
 		droppedLetters uint64

@@ -14,8 +14,8 @@ import (
 	"github.com/millrace-mq/millrace/internal/store/wal"
 )
 
-// This file moves old pending messages to the end of their log, so that the log can drop the settled
-// ones behind them. See docs/design/queues.md.
+// This file moves old pending messages to the end of their log, so that the log can drop the
+// settled ones behind them. See docs/design/queues.md.
 
 const (
 	// relocationBytes is the size of one relocation, unless it has a single larger message.
@@ -33,8 +33,8 @@ func (qs *Set) Wasteful() <-chan struct{} { return qs.wasteful }
 
 func (qs *Set) signalWasteful() { wake.Signal(qs.wasteful) }
 
-// LiveBytes estimates the disk space that this node's replica needs for its messages. It is 0 if the
-// node has no replica.
+// LiveBytes estimates the disk space that this node's replica needs for its messages. It is 0 if
+// the node has no replica.
 func (p *Partition) LiveBytes() int64 {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -53,10 +53,10 @@ type RelocationBudget struct {
 	LowBytes int64
 }
 
-// Relocate copies the oldest pending messages of the partitions that this node leads, until at least
-// half of each one's log is live. If a disk is full, it goes on to four fifths. It blocks until the
-// copies are committed, and reports whether it has made any, and whether work is left. log is the
-// node's write-ahead log.
+// Relocate copies the oldest pending messages of the partitions that this node leads, until at
+// least half of each one's log is live. If a disk is full, it goes on to four fifths. It blocks
+// until the copies are committed, and reports whether it has made any, and whether work is left.
+// log is the node's write-ahead log.
 func (qs *Set) Relocate(ctx context.Context, log *wal.Log, budget RelocationBudget) (hasCopied, hasMore bool, err error) {
 	var all []*Partition
 	for _, q := range qs.all() {

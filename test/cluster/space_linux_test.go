@@ -367,7 +367,7 @@ func flowPastPending(t *testing.T, n, keepEvery int, limit int64) (used int64) {
 func (no *nodes) measureDirectories() (largest int64) {
 	for _, n := range no.list {
 		size := int64(0)
-		_ = filepath.WalkDir(n.Dir, func(path string, _ fs.DirEntry, _ error) error { // files come and go
+		_ = filepath.WalkDir(n.Dir, func(path string, _ fs.DirEntry, _ error) error {
 			if info, err := os.Lstat(path); err == nil {
 				size += info.Size()
 			}

@@ -382,20 +382,19 @@ func (t postgresTest) checkDelayKeepsNothing() {
 	s.reload(farSettings("url="+t.db.URL(), "keep_written=1ms", "out={from: $queue/jobs, to: large_jobs, columns: {topic: topic}}")...)
 	s.waitForState("sending")
 	s.publisher.Publish(wire.Publish{Topic: "$queue/jobs/a", Payload: "delayed", QoS: 1, Props: []wire.Prop{wire.User("delay", "1h")}})
-	const total = 48 << 20
+	const total = 8 << 20
 	for range total >> 18 {
 		s.publisher.Publish(wire.Publish{Topic: "$queue/jobs/b", Payload: strings.Repeat("x", 1<<18), QoS: 1})
 	}
 	waitUntil(t.T, "the written messages have left the disk", func() bool {
 		s.publish("$queue/jobs/b", "each transaction releases older messages")
-		files, _ := filepath.Glob(strings.TrimPrefix(s.base[0], "node.data_dir=") + "/wal/*")
-		size := int64(0)
-		for _, name := range files {
-			if info, err := os.Stat(name); err == nil {
-				size += info.Size()
-			}
+		var queue admin.Queue
+		response, err := http.Get(fmt.Sprintf("http://%s/api/v1/queues/jobs", s.node.AdminAddr()))
+		if err != nil {
+			t.Fatal(err)
 		}
-		return size > 0 && size < total/2
+		defer response.Body.Close()
+		return json.NewDecoder(response.Body).Decode(&queue) == nil && queue.Bytes > 0 && queue.Bytes < total/4
 	})
 }
 

@@ -14,8 +14,8 @@ import (
 type sharedDisk struct {
 	*pebblefs.MemFS
 	logs *memdisk.Faulty
-	// hasExited is set when the process has ended. Its goroutines then write to files that no longer
-	// exist, until they exit too.
+	// hasExited is set when the process has ended. Its goroutines then write to files that no
+	// longer exist, until they exit too.
 	hasExited *atomic.Bool
 }
 

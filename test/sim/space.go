@@ -21,8 +21,8 @@ import (
 const (
 	// smallCapacity is the size of the disks in plans with fills, in bytes.
 	smallCapacity = 64 << 20
-	// spaceAllowance is what a node may store in addition to three times its live data. It is 20 log
-	// segments.
+	// spaceAllowance is what a node may store in addition to three times its live data. It is 20
+	// log segments.
 	spaceAllowance = 20 << 20
 	// reclaimTime is how long a node has to free space.
 	reclaimTime = 30 * time.Second
@@ -132,7 +132,8 @@ func planFills(seed uint64) *Plan {
 	return c.Plan
 }
 
-// fillSettings leave the disk as the only limit. storage.min_free has its default for smallCapacity.
+// fillSettings leave the disk as the only limit. storage.min_free has its default for
+// smallCapacity.
 var fillSettings = []string{
 	"storage.min_free=8MiB", "limits.max_queued_bytes=1GiB", "queues.auto_create=true", "queues.defaults.max_deliveries=0",
 	"queues.defaults.partitions=2", "queues.defaults.lease=1h",
@@ -268,7 +269,8 @@ func (r *fillRun) awaitAccepted(p *mqtt.Publish) {
 // payload returns the payload of a message. It begins with the number, and cannot be compressed.
 func (r *fillRun) payload(number int) []byte {
 	b := make([]byte, r.Size)
-	_, _ = rand.NewChaCha8([32]byte{byte(number), byte(number >> 8), byte(number >> 16)}).Read(b) // never fails
+	seed := [32]byte{byte(number), byte(number >> 8), byte(number >> 16)}
+	_, _ = rand.NewChaCha8(seed).Read(b) // never fails
 	binary.BigEndian.PutUint32(b, uint32(number))
 	return b
 }
@@ -327,6 +329,8 @@ func (r *fillRun) release() {
 		call(http.MethodDelete, "queues/"+r.name, nil)
 	case r.Store == inBacklog && r.Release == isPurged:
 		call(http.MethodPost, "shared-groups/purge", map[string]any{"name": r.filter})
+	case r.Release == isPurged:
+		call(http.MethodPost, "sessions/"+r.name+"/purge", nil)
 	default:
 		call(http.MethodDelete, "sessions/"+r.name, nil)
 	}
@@ -349,7 +353,8 @@ func (r *fillRun) consume(ctx context.Context) {
 				r.reportViolation(ruleLost, "", "%s receives message %d with a different payload", r.name, number)
 			}
 			r.lock.Lock()
-			isKept := r.isKept(number) && held[number] == nil // copies from failovers would fill the window
+			// Keeping the duplicates from failovers too would fill the window.
+			isKept := r.isKept(number) && held[number] == nil
 			if !isKept {
 				r.processed[number] = true
 				delete(r.pending, number)

@@ -74,8 +74,8 @@ func (con *Controller) keepReclaimingSpace() {
 //
 // A replica qualifies if the leader's log is less than half the size of the replica's log. In
 // total, the chosen replicas may fetch only as many entries as fit in half of the free disk space.
-// A partition that has missed more may still use half of the reserve, because each relocation that it
-// applies frees space for the next.
+// A partition that has missed more may still use half of the reserve, because each relocation that
+// it applies frees space for the next.
 func (con *Controller) catchUpShrunkLogs() {
 	x, budget := con.o.Peers, con.o.Disk.FreeBytes()/2
 	for _, l := range x.allLogs() {

@@ -38,8 +38,8 @@ type catchUpAppend struct {
 // withoutCongestion removes the appends that would congest a follower. The leader sends them again,
 // as if the network had lost them.
 //
-// A follower that catches up receives entries much faster than they were proposed, so it also counts
-// those that it has yet to apply.
+// A follower that catches up receives entries much faster than they were proposed, so it also
+// counts those that it has yet to apply.
 func (g *Group) withoutCongestion(messages []receivedMessage) []receivedMessage {
 	m, ok := g.machine.(CongestibleMachine)
 	if !ok || len(messages) == 0 {

@@ -19,8 +19,8 @@ const (
 )
 
 // DiscardDead makes each replica discard the entries that its state machine no longer needs, and
-// blocks until all have done so. wal.Log.FreeDead then frees their space. It reports whether a later
-// call may discard more, even without further writes. It must not be called concurrently.
+// blocks until all have done so. wal.Log.FreeDead then frees their space. It reports whether a
+// later call may discard more, even without further writes. It must not be called concurrently.
 func (h *Host) DiscardDead() (hasMore bool) {
 	isFull := h.opt.Log.Full()
 	for _, g := range h.Groups() {

@@ -13,8 +13,8 @@ import (
 const (
 	// reclaimInterval is the time between two looks at what is dead.
 	reclaimInterval = time.Second
-	// quietRate is the rate of log writes, in bytes per second, below which a node is quiet. Data that
-	// is live on a quiet node is likely to stay so, and is worth a copy.
+	// quietRate is the rate of log writes, in bytes per second, below which a node is quiet. Data
+	// that is live on a quiet node is likely to stay so, and is worth a copy.
 	quietRate = 128 << 10
 	// reclaimLogInterval is the time between two warnings about a step that keeps failing.
 	reclaimLogInterval = time.Minute

@@ -72,8 +72,8 @@
 //
 // # Relocation
 //
-// If much of the log from Floor on is dead (see LiveBytes), the leader calls PlanRelocation, reads the
-// planned messages with Relocation.Command, and proposes the result. Offsets, order, times and
+// If much of the log from Floor on is dead (see LiveBytes), the leader calls PlanRelocation, reads
+// the planned messages with Relocation.Command, and proposes the result. Offsets, order, times and
 // delivery state do not change, and Floor rises.
 //
 // # Delivery rules

@@ -27,8 +27,8 @@ type Machine struct {
 	groups []*consumerGroup
 	names  map[string]*consumerGroup
 	// removed holds the offsets that were dropped individually, by AppendRemove or a relocation.
-	// Every group treats these offsets as settled. The value of removed.floor always equals the partition's start
-	// offset.
+	// Every group treats these offsets as settled. The value of removed.floor always equals the
+	// partition's start offset.
 	removed settledOffsets
 	// accounted holds the offsets of a work queue that a group has processed, dead-lettered or
 	// found expired, or that are counted as LostToFilter. Its floor is at least the start offset.
@@ -54,7 +54,8 @@ type Machine struct {
 	configVersion uint64
 	pool          bitmapBlockPool
 	losses        Losses
-	// longestAddressee is the length of the longest group name in any batch applied since the restore.
+	// longestAddressee is the length of the longest group name in any batch applied since the
+	// restore.
 	longestAddressee int
 }
 

@@ -42,8 +42,8 @@ func (r *offsetRun) isBefore(prev *offsetRun) bool {
 // to decode its first run. A lookup is a binary search over the pages, followed by a scan of one
 // page.
 //
-// Runs are in the order of their offsets. After a relocation, there can be gaps between them, and they
-// need not be in the order of the log.
+// Runs are in the order of their offsets. After a relocation, there can be gaps between them, and
+// they need not be in the order of the log.
 //
 // A run is encoded as the following uvarints. A field marked with "?" is present only if the
 // corresponding flag is set.
@@ -59,7 +59,7 @@ const (
 	// number is 0.
 	runApart = 1 << 1
 	runInner = 1 << 2 // pos is present; the default is 0
-	runGap   = 1 << 3 // gap, the number of offsets between the previous run and this one, is present
+	runGap   = 1 << 3 // gap is present: the number of offsets skipped since the previous run
 	// runBack means that the run comes before the previous one in the log, so the delta of the log
 	// index is subtracted. It requires runApart.
 	runBack = 1 << 4
@@ -231,9 +231,9 @@ func (o *offsetIndex) floor(head *indexCursor) (index, first uint64) {
 	return index, first
 }
 
-// replace replaces the entries for the offsets s with the given runs. head is the oldest run in use,
-// which must be in the first page and must keep its first offset. replace updates it, and invalidates
-// all other cursors.
+// replace replaces the entries for the offsets s with the given runs. head is the oldest run in
+// use, which must be in the first page and must keep its first offset. replace updates it, and
+// invalidates all other cursors.
 func (o *offsetIndex) replace(head *indexCursor, s offsetRange, runs []offsetRun) {
 	// Encode whole pages again, up to a run after s, so that the next page keeps its base.
 	c := o.pageStart(o.find(s.lo).page)
@@ -278,7 +278,8 @@ func (o *offsetIndex) replace(head *indexCursor, s offsetRange, runs []offsetRun
 	}
 }
 
-// runBefore returns the last run before the page with the given number, which must not be the first.
+// runBefore returns the last run before the page with the given number, which must not be the
+// first.
 func (o *offsetIndex) runBefore(number uint64) offsetRun {
 	c := o.pageStart(number - 1)
 	for c.at < o.page(c.page).used {
@@ -347,8 +348,8 @@ func (o *offsetIndex) appendAfter(dst []byte, c *indexCursor, end uint64) []byte
 	return dst
 }
 
-// find returns a cursor at the offsetRun that contains offset. For an offset in a gap, it returns the
-// next run, or the last one if there is none. The offset must not be before the first page.
+// find returns a cursor at the offsetRun that contains offset. For an offset in a gap, it returns
+// the next run, or the last one if there is none. The offset must not be before the first page.
 func (o *offsetIndex) find(offset uint64) indexCursor {
 	kept := o.pages[o.head:]
 	n := sort.Search(len(kept), func(i int) bool { return kept[i].first > offset }) - 1

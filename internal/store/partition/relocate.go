@@ -11,15 +11,15 @@ import (
 
 // A log can drop only its oldest entries, so one pending message would keep all later ones on disk.
 // The leader therefore relocates old pending messages: it appends them to the log again, in a batch
-// that also lists their offsets. Applying that batch changes only where the messages are stored, and
-// forgets the settled messages between them. See docs/design/queues.md.
+// that also lists their offsets. Applying that batch changes only where the messages are stored,
+// and forgets the settled messages between them. See docs/design/queues.md.
 
-// ErrStale is the result of a relocation that omits a message which has become pending again, or that
-// the queue's retention no longer allows.
+// ErrStale is the result of a relocation that omits a message which has become pending again, or
+// that the queue's retention no longer allows.
 var ErrStale = errors.New("queue: the relocation is outdated")
 
-// storedOverhead is the space that a message can take in the log in addition to its encoded size, in
-// bytes: the headers of a log record and a batch, and its share of a snapshot.
+// storedOverhead is the space that a message can take in the log in addition to its encoded size,
+// in bytes: the headers of a log record and a batch, and its share of a snapshot.
 const storedOverhead = 80
 
 // LiveBytes returns an upper estimate of the log space that the needed messages take, if they are
@@ -69,9 +69,9 @@ func (m *Machine) PlanRelocation(maxBytes uint64, yieldsCheckpoints bool) (r Rel
 	return r, r.From < r.To
 }
 
-// Command returns the command for the relocation, which it may shorten. read must return the command
-// at a position; its result is used only until the next call. Command fails with the error of read,
-// or with ErrMalformed.
+// Command returns the command for the relocation, which it may shorten. read must return the
+// command at a position; its result is used only until the next call. Command fails with the error
+// of read, or with ErrMalformed.
 func (r *Relocation) Command(read func(*LogPosition) ([]byte, error)) ([]byte, error) {
 	var b Batch
 	var group string

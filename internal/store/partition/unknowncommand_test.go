@@ -25,7 +25,7 @@ func TestExtendedCommandsAreUnknown(t *testing.T) {
 		want(t, name, New().Apply(1, 0, command).Err, ErrUnknown)
 	}
 	for name, command := range map[string][]byte{
-		"empty batch":      batch(0, 0),
+		"empty batch":      append([]byte{commandVersion, kindAppend, 0, 0}, make([]byte, 32)...),
 		"invalid filter":   AppendCreateGroup(nil, &GroupSpec{Name: "g", Filter: "a#"}),
 		"negative time":    AppendSeek(nil, "g", StartPosition{Kind: AtTime, Value: math.MaxUint64}),
 		"unsorted offsets": AppendRemove(nil, []uint64{1 << 62, 1}),

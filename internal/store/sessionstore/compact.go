@@ -11,10 +11,10 @@ import (
 
 // Freeing the space of dead records.
 //
-// Pebble compacts when new tables pile up. A deletion is small, however much it deletes, so that may
-// never happen. The store therefore counts the removals of each shard. When they may have killed a
-// good part of the shard, it reads the shard to measure what is live, and compacts if the rest
-// outweighs that. See docs/design/storage.md.
+// Pebble compacts when new tables pile up. A deletion is small, however much it deletes, so that
+// may never happen. The store therefore counts the removals of each shard. When they may have
+// killed a good part of the shard, it reads the shard to measure what is live, and compacts if the
+// rest outweighs that. See docs/design/storage.md.
 
 const (
 	// A shard is measured once it has had one removal for this many records.
@@ -88,7 +88,8 @@ type shardUsage struct {
 	mu    sync.Mutex // a leaf lock
 	last  measurement
 	since recordChanges // since the last measurement
-	// written is the size of the records, live or dead, that the tables may have, before compression.
+	// written is the size of the records, live or dead, that the tables may have, before
+	// compression.
 	written int64
 	// tableBytes is the size of the shard's part of the tables, as of the last Reclaim.
 	tableBytes int64
@@ -126,21 +127,22 @@ func (u *shardUsage) findDead() (dead, live int64) {
 	return u.tableBytes - live, live
 }
 
-// Usage is the disk space of a Store, in bytes.
-type Usage struct {
+// TableUsage is the disk space of a Store, in bytes.
+type TableUsage struct {
 	Files int64 // all tables
 	// Sessions and Retained estimate the live data. They include what is only in the log so far.
 	Sessions, Retained int64
 }
 
 // Usage returns the disk space of the store as of the last call to Reclaim. It does not block.
-func (s *Store) Usage() Usage {
-	u := Usage{Files: s.fileBytes.Load()}
+func (s *Store) Usage() TableUsage {
+	u := TableUsage{Files: s.fileBytes.Load()}
 	for _, m := range s.machines {
 		sessions, retained := m.usage.estimate(false)
 		u.Sessions, u.Retained = u.Sessions+sessions, u.Retained+retained
 	}
-	if live, limit := u.Sessions+u.Retained, u.Files+s.unflushed.Load(); live > limit { // tables are compressed
+	// Tables are compressed.
+	if live, limit := u.Sessions+u.Retained, u.Files+s.unflushed.Load(); live > limit {
 		u.Sessions = int64(float64(u.Sessions) * float64(limit) / float64(live))
 		u.Retained = min(u.Retained, limit-u.Sessions)
 	}

@@ -70,7 +70,7 @@ func (s *Store) Room() int64 {
 		return math.MaxInt64
 	}
 	used := s.buffered.Load()
-	if s.writeFailure.lastErr[flushes].Load() != nil { // WriteShard empties the buffer without a flush
+	if s.writeFailure.lastErr[flushes].Load() != nil { // WriteShard also empties the buffer
 		used = max(used, s.unflushed.Load())
 	}
 	return congestedFactor*s.flushThreshold - used
@@ -158,8 +158,8 @@ func (s *Store) Sync() error {
 // Flushes returns how often Durable has advanced.
 func (s *Store) Flushes() int64 { return s.flushes.Load() }
 
-// collectUnreferenced makes the next write of the blobs delete those without a reference. The caller
-// must hold Store.flush until that write.
+// collectUnreferenced makes the next write of the blobs delete those without a reference. The
+// caller must hold Store.flush until that write.
 func (s *Store) collectUnreferenced() {
 	s.write.Lock()
 	defer s.write.Unlock()

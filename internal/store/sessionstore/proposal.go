@@ -33,9 +33,9 @@ type CommitWaiters struct {
 	// with other messages in between. Those sessions then still share one copy of the message per
 	// proposal.
 	Interleaved bool
-	// IsLeased tells Shard.Keep that the message comes from a queue or a backlog, where its delivery
-	// frees as much space as it takes here. It is stored even when disk space is low, so the caller
-	// must first check ShardSet.HasRoomForLeased.
+	// IsLeased tells Shard.Keep that the message comes from a queue or a backlog, where its
+	// delivery frees as much space as it takes here. It is stored even when disk space is low, so
+	// the caller must first check ShardSet.HasRoomForLeased.
 	IsLeased bool
 	// Replaceable tells Shard.Retain that the message need not be stored if a later message for the
 	// same topic replaces it. If Replaceable is set, First and Second must be nil.

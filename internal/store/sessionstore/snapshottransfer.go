@@ -182,8 +182,8 @@ type snapshotImport struct {
 	table *sstable.Writer // table being written, or nil
 	size  int             // bytes of keys and values in table
 
-	// base, if it is not nil, reads the shard as of the log entry at baseIndex. The tables then hold
-	// only the differences from that state, because a full disk has no room for a second copy.
+	// base, if it is not nil, reads the shard as of the log entry at baseIndex. The tables then
+	// hold only the differences from that state, because a full disk has no room for a second copy.
 	base      *pebble.Iterator
 	baseIndex uint64
 }

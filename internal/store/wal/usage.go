@@ -3,14 +3,14 @@ package wal
 // Under load, the reclaimer tolerates as much dead data as live data, because much of the live data
 // will die before a copy has paid off. FreeDead applies tighter limits when that no longer holds.
 
-// Usage is the disk space of a log, in bytes.
-type Usage struct {
+// LogUsage is the disk space of a log, in bytes.
+type LogUsage struct {
 	Files int64 // all segment files, including preallocated space
 	Live  int64 // the entries and snapshots that have not been discarded
 }
 
 // Usage returns the current disk space of the log.
-func (l *Log) Usage() (u Usage) {
+func (l *Log) Usage() (u LogUsage) {
 	for _, bytes := range l.liveBytes() {
 		u.Live += bytes
 	}
@@ -24,15 +24,16 @@ const (
 	// A segment is worth copying if more than one of this many parts of it is dead: on a quiet log,
 	// and on a full disk.
 	quietDeadDivisor, fullDeadDivisor = 4, 16
-	// minDeadBytes is the amount of dead data that justifies a sync or a copy, unless the disk is full.
+	// minDeadBytes is the amount of dead data that justifies a sync or a copy, unless the disk is
+	// full.
 	minDeadBytes = 4 << 20
 	// maxCopiedBytes limits the copies of one FreeDead call.
 	maxCopiedBytes = 256 << 20
 )
 
-// FreeDead frees the segments of discarded entries without waiting for further writes. If isQuiet is
-// set or the disk is full, it also moves the live data out of partly dead segments. It blocks, and
-// reports whether it has stopped early and should be called again. Any error but ErrClosed has
+// FreeDead frees the segments of discarded entries without waiting for further writes. If isQuiet
+// is set or the disk is full, it also moves the live data out of partly dead segments. It blocks,
+// and reports whether it has stopped early and should be called again. Any error but ErrClosed has
 // stopped the log.
 func (l *Log) FreeDead(isQuiet bool) (hasMore bool, err error) {
 	err = l.runOnReclaimer(func() error {
