@@ -76,6 +76,7 @@ func serve(ctx context.Context, load func() (*config.Config, error), errs io.Wri
 	if err != nil {
 		return err
 	}
+	_ = os.Unsetenv("PGSERVICE") // the one variable that pgurl.Parse cannot override
 	node.Version = versionText()
 	logs, err := logging.New(errs, conf.Log.Level, conf.Log.Format)
 	if err != nil {

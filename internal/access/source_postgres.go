@@ -6,7 +6,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io/fs"
 	"regexp"
 	"strconv"
 	"strings"
@@ -17,6 +16,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/access/rules"
 	"github.com/millrace-mq/millrace/internal/config"
+	"github.com/millrace-mq/millrace/internal/platform/pgurl"
 )
 
 // database reads users and ACL rules from PostgreSQL. It is safe for concurrent use.
@@ -66,12 +66,8 @@ func openDatabase(o config.PostgreSQLAccess, cache *answerCache, old *database) 
 		return nil, nil
 	}
 	d = &database{remote: newRemote("access.postgresql", cache, o.MaxConcurrency, o.Timeout), o: o}
-	// The error can quote the password.
-	if d.connect, err = pgconn.ParseConfig(string(o.URL)); err != nil {
-		if file, ok := errors.AsType[*fs.PathError](err); ok {
-			return nil, fmt.Errorf("access.postgresql.url: %w", file)
-		}
-		return nil, errors.New("access.postgresql.url: invalid URL or TLS files: expected postgres://USER@HOST:PORT/DATABASE, with optional libpq parameters")
+	if d.connect, err = pgurl.Parse(string(o.URL)); err != nil {
+		return nil, fmt.Errorf("access.postgresql.url: %w", err)
 	}
 	if o.PasswordFile != "" {
 		if d.connect.Password, err = readSecret(o.PasswordFile); err != nil {

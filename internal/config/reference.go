@@ -2,14 +2,14 @@ package config
 
 import (
 	"fmt"
-	"net/url"
 	"os"
 	"path/filepath"
 	"reflect"
 	"regexp"
-	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/millrace-mq/millrace/internal/platform/pgurl"
 )
 
 // referenceSyntax matches the value of a secret or URL that each node resolves.
@@ -89,9 +89,6 @@ const (
 	ProgramReference  ReferenceKind = "program"
 )
 
-// fileParameters are the parameters of a PostgreSQL URL that name a file.
-var fileParameters = []string{"sslcert", "sslkey", "sslrootcert", "sslcrl", "passfile", "servicefile"}
-
 // References returns the references of d, each with a key that has it. The password file and the
 // ACL rules are not references, because the cluster stores their content.
 func (d Document) References() map[Reference]string {
@@ -119,31 +116,10 @@ func (d Document) References() map[Reference]string {
 		case f.tag.Get("file") != "" && (f.value.Type() != typeURL || !isURL(f.value.String())):
 			add(FileReference, f.value.String())
 		case f.value.Type() == typeURL:
-			for _, name := range findFileParameters(f.value.String()) {
+			for _, name := range pgurl.ListFiles(f.value.String()) {
 				add(FileReference, name)
 			}
 		}
 	})
 	return all
 }
-
-// findFileParameters returns the files in a PostgreSQL URL or connection string. It may return
-// more.
-func findFileParameters(location string) (files []string) {
-	if isURL(location) {
-		return nil
-	}
-	for _, field := range strings.FieldsFunc(spacedEquals.ReplaceAllString(location, "="), func(r rune) bool { return strings.ContainsRune("?& \t\r\n\v\f", r) }) {
-		name, value, _ := strings.Cut(field, "=")
-		name, _ = url.QueryUnescape(name) // an invalid URL is refused later
-		if decoded, err := url.QueryUnescape(value); err == nil {
-			value = decoded
-		}
-		if slices.Contains(fileParameters, name) && value != "system" {
-			files = append(files, value)
-		}
-	}
-	return files
-}
-
-var spacedEquals = regexp.MustCompile(`\s*=\s*`)

@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/config"
+	"github.com/millrace-mq/millrace/internal/platform/pgurl"
 	"github.com/millrace-mq/millrace/internal/platform/wake"
 	"github.com/millrace-mq/millrace/internal/protocol/drop"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
@@ -453,6 +454,11 @@ func CheckFiles(all map[string]config.Connector) error {
 		for _, item := range c.o.HeaderFiles {
 			_, file := config.SplitPair(item)
 			check("header_files", file)
+		}
+		if c.o.Kind() == config.KindPostgres {
+			if _, err := pgurl.Parse(string(c.o.URL)); err != nil {
+				errs = append(errs, fmt.Errorf("connectors.%s.url: %w", name, err))
+			}
 		}
 		if _, err := c.tlsConfig(); err != nil {
 			errs = append(errs, fmt.Errorf("connectors.%s.tls: %w", name, err))

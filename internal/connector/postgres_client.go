@@ -13,6 +13,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/millrace-mq/millrace/internal/config"
+	"github.com/millrace-mq/millrace/internal/platform/pgurl"
 )
 
 // postgresConn is a connection to PostgreSQL. It uses only unnamed prepared statements, and any
@@ -27,14 +28,11 @@ type postgresConn struct {
 func (c *connector) connectPostgres(ctx context.Context, name string) (*postgresConn, error) {
 	address := string(c.o.URL)
 	if u, err := url.Parse(address); err == nil && c.o.Username != "" {
-		u.User = url.User(c.o.Username) // the default database and the password file depend on it
+		u.User = url.User(c.o.Username)
 		address = u.String()
 	}
-	o, err := pgconn.ParseConfig(address)
+	o, err := pgurl.Parse(address)
 	if err != nil {
-		if e, ok := errors.AsType[*pgconn.ParseConfigError](err); ok {
-			e.ConnString = c.o.URL.String() // pgconn does not mask every secret in a query
-		}
 		return nil, err
 	}
 	if c.o.PasswordFile != "" {
