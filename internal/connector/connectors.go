@@ -103,6 +103,9 @@ type Connectors struct {
 	changing sync.Mutex    // held while connectors are started or stopped
 	stopped  bool          // guarded by changing
 	routes   []routeRecord // guarded by changing
+	// retiring has a channel for each stopped connector, which is closed when that has exited or
+	// stopTimeout has passed. It is guarded by changing.
+	retiring map[string]chan struct{}
 }
 
 func (con *Connectors) list() []*connector { return *con.all.Load() }
@@ -119,14 +122,15 @@ func shortIdentity(identity string) string { return identity[:min(len(identity),
 // New returns a set without connectors. routes is the result of NextRoutes for the settings with
 // which they last ran.
 func New(o Options, routes []byte) *Connectors {
-	s := &Connectors{o: o, self: shortIdentity(o.Identity), routes: decodeRoutes(routes)}
+	s := &Connectors{o: o, self: shortIdentity(o.Identity), routes: decodeRoutes(routes), retiring: map[string]chan struct{}{}}
 	s.all.Store(new([]*connector))
 	return s
 }
 
 // Set replaces the running connectors with the given ones, whose queues must already exist.
 // Connectors with unchanged settings keep running. Changed connectors reconnect and resend their
-// unacknowledged messages. routes is the result of NextRoutes for these settings.
+// unacknowledged messages. routes is the result of NextRoutes for these settings. Set does not
+// wait for the connectors that it stops.
 func (con *Connectors) Set(all map[string]config.Connector, routes []byte) {
 	con.changing.Lock()
 	defer con.changing.Unlock()
@@ -138,12 +142,7 @@ func (con *Connectors) Set(all map[string]config.Connector, routes []byte) {
 		if k, ok := all[c.Name]; ok && reflect.DeepEqual(k, c.o) {
 			going[c.Name] = c
 		} else {
-			c.stop()
-		}
-	}
-	for _, c := range con.list() {
-		if going[c.Name] == nil {
-			c.running.Wait()
+			con.retire(c)
 		}
 	}
 	changed := con.replaceRoutes(decodeRoutes(routes))
@@ -157,7 +156,35 @@ func (con *Connectors) Set(all map[string]config.Connector, routes []byte) {
 	con.all.Store(&next)
 }
 
-// start starts a connector. If resync is true, it resends the retained messages.
+// stopTimeout is how long a connector may take to close its connections and to end its program.
+const stopTimeout = 10 * time.Second
+
+// retire stops a connector in the background. The caller must hold the changing mutex.
+func (con *Connectors) retire(c *connector) {
+	maps.DeleteFunc(con.retiring, func(_ string, done chan struct{}) bool {
+		select {
+		case <-done:
+			return true
+		default:
+			return false
+		}
+	})
+	done := make(chan struct{})
+	con.retiring[c.Name] = done
+	c.stop()
+	timeout := time.AfterFunc(stopTimeout, func() {
+		con.o.Log.Warn("timed out waiting for a connector to stop", "connector", c.Name)
+		close(done)
+	})
+	go func() { // exits with the connector
+		if c.running.Wait(); timeout.Stop() {
+			close(done)
+		}
+	}()
+}
+
+// start starts a connector, after its predecessor has stopped. If resync is true, it resends the
+// retained messages.
 func (con *Connectors) start(name string, k config.Connector, resync bool) *connector {
 	in, _ := config.ParseInRoutes(k.In, kindOf(&k).hasNamedTopics) // already validated
 	c := &connector{Name: name, o: k, set: con, in: in, removed: con.listRemovedRoutes(name), resync: make(chan struct{}, 1)}
@@ -175,26 +202,33 @@ func (con *Connectors) start(name string, k config.Connector, resync bool) *conn
 	c.key, _ = config.ParsePartitionKey(k.PartitionKey)
 	c.birthFilters = k.BirthFilters()
 	c.sources = newSources(c, k.OutRoutes())
+	predecessor := con.retiring[name]
 	for _, from := range c.sources {
-		c.running.Go(from.run)
+		c.running.Go(func() { // exits when the connector stops
+			if predecessor != nil {
+				<-predecessor
+			}
+			from.run()
+		})
 	}
 	return c
 }
 
-// Stop closes all connections and waits for the connectors to exit. Unacknowledged messages are
-// resent after a restart or by the next leader.
+// Stop closes all connections and waits up to 10 seconds for the connectors to exit. Unacknowledged
+// messages are resent after a restart or by the next leader.
 func (con *Connectors) Stop() {
 	if con == nil {
 		return
 	}
 	con.changing.Lock()
-	defer con.changing.Unlock()
 	con.stopped = true
 	for _, c := range con.list() {
-		c.stop()
+		con.retire(c)
 	}
-	for _, c := range con.list() {
-		c.running.Wait()
+	retiring := slices.Collect(maps.Values(con.retiring))
+	con.changing.Unlock()
+	for _, done := range retiring {
+		<-done
 	}
 }
 

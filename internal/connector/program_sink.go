@@ -43,6 +43,7 @@ type programSink struct {
 	w        *partitionSender
 	cmd      *exec.Cmd
 	in       *os.File
+	out      io.Closer
 	sent     chan uint16 // ring indexes of unacknowledged messages, oldest first
 	last     stderrTail
 	written  atomic.Int64 // bytes written to the program
@@ -62,8 +63,10 @@ func (c *connector) openProgram(_ context.Context, w *partitionSender) (sink, er
 	// Pass a minimal environment, because the node's environment may contain secrets.
 	p.cmd.Env = []string{"PATH=" + os.Getenv("PATH"), "HOME=" + os.Getenv("HOME")}
 	p.cmd.Stdin, p.cmd.Stderr = stdin, &p.last
+	p.cmd.WaitDelay = time.Second // a daemon that the program has started may keep its output open
+	useProcessGroup(p.cmd)
 	out, err := p.cmd.StdoutPipe()
-	if err == nil {
+	if p.out = out; err == nil {
 		err = p.cmd.Start()
 	}
 	if err != nil {
@@ -82,11 +85,11 @@ func (p *programSink) window() int            { return maxWindow }
 func (p *programSink) ended() <-chan struct{} { return p.over }
 func (p *programSink) err() error             { return p.closeErr }
 
-// close closes the program's standard input, and kills the program if it has not exited after one
-// second.
+// close closes the program's standard input, and kills the program and its children if they have
+// not exited after one second.
 func (p *programSink) close() {
-	_ = p.in.Close() // the program may already have exited
-	kill := time.AfterFunc(time.Second, func() { _ = p.cmd.Process.Kill() })
+	_ = p.in.Close()                                                  // the program may already have exited
+	kill := time.AfterFunc(time.Second, func() { _ = p.out.Close() }) // makes read call terminate
 	p.running.Wait()
 	kill.Stop()
 }
@@ -151,8 +154,8 @@ func (p *programSink) read(r *bufio.Reader) {
 // terminate ends the program after reading its output failed with readErr. The result explains the
 // failure, and includes the end of the program's standard error.
 func (p *programSink) terminate(readErr error) error {
-	_ = p.cmd.Process.Kill() // the program may already have exited
-	_ = p.cmd.Wait()         // ProcessState has the exit status
+	killProgram(p.cmd)
+	_ = p.cmd.Wait() // ProcessState has the exit status
 	err := readErr
 	if errors.Is(readErr, io.EOF) {
 		err = fmt.Errorf("the program exited: %v", p.cmd.ProcessState)

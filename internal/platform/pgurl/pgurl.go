@@ -1,5 +1,5 @@
-// Package pgurl parses PostgreSQL URLs, so that a connection uses only what its URL names. The driver
-// would otherwise also use PG* variables, service files, and files in the home directory.
+// Package pgurl parses PostgreSQL URLs, so that a connection uses only what its URL names. The
+// driver would otherwise also use PG* variables, service files, and files in the home directory.
 package pgurl
 
 import (
@@ -54,8 +54,8 @@ func ListFiles(text string) (files []string) {
 	return files
 }
 
-// Parse returns the driver's configuration for a URL, and reads the files of ListFiles. Its errors do
-// not quote the URL. The driver fails if the variable PGSERVICE names an unknown service.
+// Parse returns the driver's configuration for a URL, and reads the files of ListFiles. Its errors
+// do not quote the URL. The driver fails if the variable PGSERVICE names an unknown service.
 func Parse(text string) (*pgconn.Config, error) {
 	u, query, err := split(text)
 	if err != nil {
