@@ -114,7 +114,7 @@ func TestFullDiskCanBeEmptied(t *testing.T) {
 
 func startFilling(t *testing.T, n int, store, release string) *filling {
 	f := &filling{store: store, release: release, topic: "data", filter: "data", qos: 1, isEndpointUp: new(atomic.Bool)}
-	settings := []string{"limits.max_queued_bytes=1GiB"}
+	settings := []string{"limits.max_queued_bytes=1GiB", "limits.max_queued_messages=100000"}
 	switch store {
 	case "queue":
 		f.topic, f.filter = "$queue/data", "$queue/data"
