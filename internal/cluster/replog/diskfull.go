@@ -108,8 +108,10 @@ const (
 func (g *Group) admitAppend(m *raftpb.Message, catchingUp bool) bool {
 	log, share := g.host.opt.Log, NoReserve
 	switch {
-	case !log.Full():
+	case !log.Full() && int64(dataSize(m.GetEntries())) <= log.FreeBytes()/2:
 		return true
+	case !log.Full():
+		share = WholeReserve
 	case g.reserveShare != nil:
 		share = g.reserveShare(g, catchingUp)
 	}

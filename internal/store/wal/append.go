@@ -356,14 +356,11 @@ func (l *Log) put(r *record, bulk bool) (*segment, int64, error) {
 	for {
 		s := l.mu.active
 		free := s.size - endSize - s.off - n
-		// If the payload is too large for a segment of this size, treat the segment as full, so
-		// that the log rotates to a larger one. Skip this rule if no further segment can be
-		// created.
-		if !l.fitsPayload(s, len(r.payload)) && !(l.mu.next == nil && l.mu.stuck) {
-			free = -1
+		if next := l.mu.next; free < 0 && (next == nil || n > next.size-segmentOverhead) {
+			l.mu.awaitedRecord = max(l.mu.awaitedRecord, n)
 		}
 		switch {
-		case l.mu.next == nil && l.mu.stuck && bulk && free < s.size/4, free < 0 && l.mu.next == nil:
+		case l.mu.next == nil && l.mu.stuck && bulk && free < l.usualSize(s)/4, free < 0 && l.mu.next == nil:
 			if err := l.awaitSpace(); err != nil {
 				return nil, 0, err
 			}

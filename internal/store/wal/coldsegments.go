@@ -179,12 +179,11 @@ func (c *coldSegmentWriter) open(payload int, id uint64) error {
 	if c.seg == nil {
 		c.seg = cur
 	}
-	fits := c.seg != nil && l.fitsPayload(c.seg, payload)
 	l.mu.Unlock()
 	if gone {
 		return errGroupReset
 	}
-	if c.seg != nil && c.seg == cur && fits && c.seg.size-endSize-c.seg.off >= int64(padded(payload)) {
+	if c.seg != nil && c.seg == cur && c.seg.size-endSize-c.seg.off >= int64(padded(payload)) {
 		return nil
 	}
 	if c.seg != nil { // the segment is full, or was retired by closeCold
@@ -192,7 +191,7 @@ func (c *coldSegmentWriter) open(payload int, id uint64) error {
 			return err
 		}
 	}
-	s, err := l.acquireAnySegment(segmentHeader{class: classCold, oldest: l.oldestHot(), salt: l.seed})
+	s, err := l.acquireAnySegment(segmentHeader{class: classCold, oldest: l.oldestHot(), salt: l.seed}, int64(padded(payload)))
 	if err != nil {
 		return err
 	}

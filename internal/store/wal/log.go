@@ -77,8 +77,8 @@ type Options struct {
 	// quarter of a segment holds a 16 MiB packet plus overhead. FirstSegment is the initial segment
 	// size; the default is 128 KiB.
 	SegmentSize, FirstSegment int64
-	// BusySegment limits how large segments become under a high write load, in bytes. Segments
-	// exceed this size only to hold a large entry. The default is SegmentSize.
+	// BusySegment limits how large segments become under a high write load, in bytes. A segment
+	// exceeds this size only to hold a large entry. The default is SegmentSize.
 	BusySegment int64
 	// HotSegments limits the number of hot segments, which are the segments replayed during
 	// recovery. Above this limit, live entries are moved out of the oldest hot segment. The default
@@ -158,6 +158,7 @@ func (o *Options) setDefaults() {
 	o.SegmentSize = max(o.SegmentSize, 4*headerPage) &^ (headerPage - 1)
 	o.FirstSegment = min(max(o.FirstSegment, 4*headerPage)&^(headerPage-1), o.SegmentSize)
 	set(&o.BusySegment, o.SegmentSize)
+	o.BusySegment = min(max(o.BusySegment, o.FirstSegment), o.SegmentSize)
 	set(&o.Reserve, 4*o.SegmentSize)
 	o.Resume = max(o.Resume, o.Reserve)
 	setInt(&o.HotSegments, 8)
@@ -205,18 +206,20 @@ type Log struct {
 		slow     bool      // whether the last segment took longer than fillTime to fill
 		oldest   uint64    // epoch of the oldest hot segment, as recorded in the log
 		stuck    bool      // whether the last attempt to prepare a segment failed
-		admitted int64     // bytes reserved by Admit and not yet appended
-		urgent   bool      // cur must be written now, because it has a waiter or is large
-		closed   bool
-		leaving  bool  // set by CancelSpaceWaits
-		err      error // the error that stopped the log; never cleared
-		end      Position
-		moved    bool   // whether a compaction point has advanced since the last reclaim check
-		waits    uint64 // number of times an append released mu in awaitSpace
-		dirty    []*groupLog
-		quota    groupQuota
-		deferred deferredSync
-		shrink   shrinkState
+		// awaitedRecord is the size in bytes of the largest record that waits for a new segment.
+		awaitedRecord int64
+		admitted      int64 // bytes reserved by Admit and not yet appended
+		urgent        bool  // cur must be written now, because it has a waiter or is large
+		closed        bool
+		leaving       bool  // set by CancelSpaceWaits
+		err           error // the error that stopped the log; never cleared
+		end           Position
+		moved         bool   // whether a compaction point has advanced since the last reclaim check
+		waits         uint64 // number of times an append released mu in awaitSpace
+		dirty         []*groupLog
+		quota         groupQuota
+		deferred      deferredSync
+		shrink        shrinkState
 	}
 	quotaGroup atomic.Uint64 // ID of the group with the quota, or 0; written with mu held
 
@@ -286,6 +289,9 @@ func (l *Log) Stats() Stats {
 // Full reports whether free disk space is below the reserve. Appends still succeed, so that
 // operations that free space can continue, but callers should reject new data.
 func (l *Log) Full() bool { return l.full.Load() }
+
+// Reserve returns Options.Reserve, in bytes.
+func (l *Log) Reserve() int64 { return l.opt.Reserve }
 
 // SpaceCritical reports whether less than half of the reserve is free, or the next segment cannot
 // be created. The remaining space is needed for operations that free space, so callers should

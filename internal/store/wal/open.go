@@ -167,9 +167,9 @@ func (l *Log) initFromRecovery(r *recovery) error {
 // prev is nil or more than half full, startActiveSegment first tries the spare segment that is
 // reserved for the reclaimer.
 func (l *Log) startActiveSegment(prev *segment, h segmentHeader) error {
-	s, err := l.acquireHotSegment(h)
+	s, err := l.acquireHotSegment(h, 0)
 	if errors.Is(err, errNoSegmentSpace) && (prev == nil || prev.off > prev.size/2) {
-		s, err = l.acquireAnySegment(h)
+		s, err = l.acquireAnySegment(h, 0)
 	}
 	if errors.Is(err, errNoSegmentSpace) && prev != nil {
 		l.mu.active = prev
@@ -205,7 +205,7 @@ func (l *Log) dropOddSizes() error {
 // fillPool creates the missing spare segments, as far as there is space.
 func (l *Log) fillPool() error {
 	for range l.opt.SpareSegments - l.Stats().FreeSegments {
-		s, err := l.newSegment(l.opt.SegmentSize)
+		s, err := l.newSegment(0, l.opt.SegmentSize)
 		if errors.Is(err, errNoSegmentSpace) {
 			return nil
 		}

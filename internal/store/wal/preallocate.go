@@ -72,17 +72,21 @@ func (l *Log) prepareNext() error {
 	l.mu.Lock()
 	needed := l.mu.next == nil && l.mu.err == nil
 	h := segmentHeader{class: classHot, prev: l.mu.active.epoch, oldest: l.mu.oldest, salt: l.seed}
+	record := l.mu.awaitedRecord
 	l.mu.Unlock()
 	var cause error // the reason why no segment could be prepared
 	if needed {
 		var s *segment
-		s, cause = l.acquireHotSegment(h)
+		s, cause = l.acquireHotSegment(h, record)
 		if cause != nil && !errors.Is(cause, errNoSegmentSpace) {
 			return cause
 		}
 		l.mu.Lock()
 		l.mu.next = s
 		l.mu.stuck = s == nil
+		if s != nil && l.mu.awaitedRecord == record {
+			l.mu.awaitedRecord = 0
+		}
 		l.mu.Unlock()
 	}
 	if err := l.updateFreeSpace(cause); err != nil {
@@ -95,34 +99,39 @@ func (l *Log) prepareNext() error {
 // uses the last free segment, which is reserved for the reclaimer. The reclaimer copies live data
 // into that segment, and can then free more space than the copies use. On a full disk, the
 // reclaimer could not create a new segment for this purpose.
-func (l *Log) acquireHotSegment(h segmentHeader) (*segment, error) { return l.acquireSegment(h, 1) }
+func (l *Log) acquireHotSegment(h segmentHeader, record int64) (*segment, error) {
+	return l.acquireSegment(h, record, 1)
+}
 
 // acquireAnySegment returns a reused or new segment with the header h, and may use the last free
 // segment. It returns errNoSegmentSpace if none is available.
-func (l *Log) acquireAnySegment(h segmentHeader) (*segment, error) { return l.acquireSegment(h, 0) }
+func (l *Log) acquireAnySegment(h segmentHeader, record int64) (*segment, error) {
+	return l.acquireSegment(h, record, 0)
+}
 
 // acquireSegment obtains a segment, assigns it a new epoch and writes the header h to it. It reuses
 // a free segment if enough others would remain free, and otherwise creates a file. The parameter
-// spare is the number of segments that must remain free.
-func (l *Log) acquireSegment(h segmentHeader, spare int) (*segment, error) {
+// spare is the number of segments that must remain free. The segment has space for a record of the
+// given size in bytes.
+func (l *Log) acquireSegment(h segmentHeader, record int64, spare int) (*segment, error) {
 	l.mu.Lock()
 	l.mu.epoch++
 	h.epoch = l.mu.epoch
-	s := l.popFree(l.mu.size, spare)
+	s := l.popFree(l.sizeFor(record), spare)
 	l.mu.Unlock()
 	if s != nil {
 		l.stats.recycled.Add(1)
 	} else {
 		var err error
-		s, err = l.newSegment(l.opt.SegmentSize)
+		s, err = l.newSegment(record, l.opt.SegmentSize)
 		if errors.Is(err, vfs.ErrNoSpace) && l.opt.OnFull != nil {
 			if err := l.opt.OnFull(); err != nil {
 				return nil, err
 			}
-			s, err = l.newSegment(shortSegment)
+			s, err = l.newSegment(record, max(shortSegment, 2*record))
 		}
 		if errors.Is(err, errNoSegmentSpace) {
-			s = l.popLargestFree(spare) // fall back to a free segment of any size
+			s = l.popLargestFree(record, spare) // fall back to a smaller segment
 		}
 		if s == nil {
 			return nil, err
@@ -150,26 +159,26 @@ func (l *Log) popFree(size int64, spare int) *segment {
 	return nil
 }
 
-// popLargestFree is like popFree, but returns the largest free segment regardless of its size. It
-// acquires l.mu.
-func (l *Log) popLargestFree(spare int) *segment {
+// popLargestFree is like popFree, but returns the largest free segment that has space for a record
+// of the given size in bytes. It acquires l.mu.
+func (l *Log) popLargestFree(record int64, spare int) *segment {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	slices.SortFunc(l.mu.free, func(a, b *segment) int { return cmp.Compare(b.size, a.size) })
-	return l.popFree(0, spare)
+	return l.popFree(record+segmentOverhead, spare)
 }
 
 // shortSegment is the maximum size of a segment created in the space freed by Options.OnFull.
 const shortSegment = 4 << 20
 
-// newSegment creates a segment file of the current segment size, but no larger than the given
-// number of bytes. It returns errNoSegmentSpace if disk space or file descriptors are exhausted, so
+// newSegment creates a segment file for a record of the given size, but no larger than limit, both
+// in bytes. It returns errNoSegmentSpace if disk space or file descriptors are exhausted, so
 // that callers retry in both cases.
-func (l *Log) newSegment(limit int64) (*segment, error) {
+func (l *Log) newSegment(record, limit int64) (*segment, error) {
 	l.mu.Lock()
 	l.mu.num++
 	num := l.mu.num
-	used, size, zero := l.usedBytes(), min(l.mu.size, limit), l.zeroPieces()
+	used, size, zero := l.usedBytes(), min(l.sizeFor(record), limit), l.zeroPieces()
 	l.mu.Unlock()
 	if l.opt.MaxBytes > 0 && used+size > l.opt.MaxBytes {
 		return nil, errNoSegmentSpace

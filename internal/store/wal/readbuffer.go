@@ -75,10 +75,9 @@ func (srb *segmentReadBuffer) record(off int64, salt, epoch uint32) (r record, n
 		return r, 0, faultShort, err
 	}
 	// If the buffer holds only part of the record, the rest is read below. Skip that read if the
-	// header claims a payload larger than a quarter of the segment, because no valid record is that
-	// large.
+	// header claims a payload that extends beyond the segment.
 	r, n, f = decodeRecord(b, salt, epoch)
-	if f != faultShort || int64(leUint32(b[4:])) > srb.seg.size/4 {
+	if f != faultShort || int64(leUint32(b[4:])) > srb.size-off {
 		return r, n, f, nil
 	}
 	if b, err = srb.at(off, recordHeader+int(leUint32(b[4:]))); err != nil {

@@ -233,6 +233,9 @@ func (l *Log) canRelocate(hs []groupSegmentUsage) bool {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	if need > 2*l.mu.size && need/2 > l.maxEssentialBytes() {
+		return false
+	}
 	last := l.mu.active
 	return l.mu.next != nil || !l.mu.stuck || need <= last.size-endSize-last.off-l.mu.admitted
 }

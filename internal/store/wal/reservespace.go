@@ -13,7 +13,8 @@ package wal
 // In the following cases, Admit returns true without reserving anything, and leaves it to Append to
 // handle the situation:
 //   - The log is closed or has failed.
-//   - The entries need more than two segments of the largest size that the group may use.
+//   - The entries need more than two segments of the largest size that the group may use, and the
+//     disk has space for them.
 func (l *Log) Admit(group uint64, entries, bytes int, essential bool) (room int64, ok bool) {
 	room = int64(bytes) + int64(entries)*(recordHeader+align)
 	left := int64(2)
@@ -32,24 +33,21 @@ func (l *Log) Admit(group uint64, entries, bytes int, essential bool) (room int6
 		switch {
 		case !essential && l.full.Load():
 			return 0, false
-		case free >= 2*room+last.size/left:
+		case free >= 2*room+l.usualSize(last)/left:
 			// The condition above requires twice the size of the entries, because space can be
 			// wasted: a record that does not fit in a segment leaves the rest of that segment
 			// unused.
 			l.mu.admitted += room
 			return room, true
-		case l.mu.next == nil && l.mu.stuck, l.mu.next != nil && grown > 0 && l.full.Load():
-			// No further segment, or no larger one, can be created.
+		case l.mu.next == nil && l.mu.stuck: // no further segment can be created
 			return 0, false
-		case l.mu.next != nil && (grown == 3 || l.HasQuota(group) && l.mu.next.size >= l.mu.quota.segment):
-			return 0, true
-		case l.mu.next != nil && l.mu.next.size >= l.opt.BusySegment && l.opt.BusySegment < l.opt.SegmentSize:
-			return 0, essential || room <= l.free.Load()-l.opt.Reserve/2
+		case l.mu.next != nil && (l.full.Load() || grown == 3 || l.mu.next.size >= l.opt.BusySegment || l.HasQuota(group) && l.mu.next.size >= l.mu.quota.segment):
+			return 0, room <= l.maxEssentialBytes() && (essential || room <= l.free.Load()-l.opt.Reserve/2)
 		case l.mu.next != nil: // the prepared segment is too small for these entries
 			if l.HasQuota(group) {
 				l.growTo(min(4*room, l.mu.quota.segment))
 			} else {
-				l.growTo(min(4*room, l.opt.BusySegment))
+				l.growTo(4 * room)
 			}
 			l.rotate()
 			grown++
@@ -67,4 +65,18 @@ func (l *Log) ReleaseSpace(room int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.mu.admitted -= room
+}
+
+// MaxEssentialBytes returns the size of the largest update that the disk has space for now, if it
+// may use the whole reserve.
+func (l *Log) MaxEssentialBytes() int64 {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.maxEssentialBytes()
+}
+
+// maxEssentialBytes implements MaxEssentialBytes. l.mu must be held. The free space includes the
+// spare segments, which a large record cannot use, and its own segment is larger than the record.
+func (l *Log) maxEssentialBytes() int64 {
+	return max(l.mu.size/4, l.free.Load()-int64(len(l.mu.free)+1)*l.mu.size)
 }

@@ -11,6 +11,9 @@ import (
 // starts with segments of Options.FirstSegment bytes. Whenever a segment fills up in less than
 // fillTime, the size of new segments is multiplied by growthFactor, up to Options.BusySegment. See
 // shrink.go for how segments shrink again.
+//
+// A record that is too large for a segment gets one that is sized for it; see sizeFor. The size of
+// the other segments stays as it is, because the log keeps several of them, even when it is empty.
 const (
 	growthFactor = 2
 	fillTime     = 10 * time.Second
@@ -32,16 +35,19 @@ const (
 	targetMaxSegments = 32
 )
 
-// initSegmentSize sets the size of new segments after recovery. New segments are at least as large
-// as the segments in use, because they may have to receive copies of those segments' records.
+// initSegmentSize sets the size of new segments after recovery. New segments are as large as the
+// segments in use, up to Options.BusySegment.
 // Zeroing delays startup, so new segments are zeroed only if the recovered writes were small on
 // average.
 func (l *Log) initSegmentSize(writes int64) {
 	l.mu.size = l.opt.FirstSegment
 	for _, s := range slices.Concat(l.mu.hot, l.mu.cold) {
-		l.mu.size = max(l.mu.size, s.size)
+		// Any other size belongs to a segment for a large record.
+		if n := s.size / l.opt.FirstSegment; s.size == l.opt.BusySegment || s.size%l.opt.FirstSegment == 0 && n&(n-1) == 0 {
+			l.mu.size = max(l.mu.size, s.size)
+		}
 	}
-	l.mu.size = min(l.mu.size, l.opt.SegmentSize)
+	l.mu.size = min(l.mu.size, l.opt.BusySegment)
 	var bytes int64
 	for _, s := range l.mu.hot {
 		bytes += s.off
@@ -50,11 +56,11 @@ func (l *Log) initSegmentSize(writes int64) {
 	l.mu.shrink.since = l.mu.began
 }
 
-// growTo raises the size of new segments to at least size, up to Options.SegmentSize. l.mu must be
+// growTo raises the size of new segments to at least size, up to Options.BusySegment. l.mu must be
 // held.
 func (l *Log) growTo(size int64) {
-	for l.mu.size < min(size, l.opt.SegmentSize) {
-		l.mu.size = min(l.mu.size*growthFactor, l.opt.SegmentSize)
+	for l.mu.size < min(size, l.opt.BusySegment) {
+		l.mu.size = min(l.mu.size*growthFactor, l.opt.BusySegment)
 		if s := &l.mu.shrink; s.shrunk {
 			s.shrunk, s.backoff = false, s.backoff+1
 		}
@@ -71,7 +77,7 @@ func (l *Log) recordSegmentFilled() {
 		size = max(size, l.mu.size+1)
 	}
 	if !l.mu.shrink.running {
-		l.growTo(min(size, l.maxSegmentSize(), l.opt.BusySegment))
+		l.growTo(min(size, l.maxSegmentSize()))
 	}
 	syncs := l.stats.syncs.Load()
 	l.mu.small = l.mu.active.off < smallWrite*(syncs-l.mu.syncs)
@@ -120,15 +126,21 @@ func (l *Log) spareCount() int {
 	return l.opt.SpareSegments
 }
 
-// fitsPayload reports whether a payload is at most a quarter of the size of s, which is the limit
-// for a record. If not, it raises the size of new segments to fit the payload. l.mu must be held.
-func (l *Log) fitsPayload(s *segment, payload int) bool {
-	if int64(payload) <= s.size/4 {
-		return true
+// segmentOverhead is an upper limit for the bytes of a segment that hold no record of a group.
+const segmentOverhead = 2 * headerPage
+
+// sizeFor returns the size of a new segment that must hold a record of the given size in bytes. A
+// segment for a large record has the usual amount of space in addition. l.mu must be held.
+func (l *Log) sizeFor(record int64) int64 {
+	if record <= l.mu.size-segmentOverhead {
+		return l.mu.size
 	}
-	l.growTo(4 * int64(payload))
-	return false
+	return min((record+l.mu.size+headerPage-1)&^(headerPage-1), l.opt.SegmentSize)
 }
+
+// usualSize returns the size of s, without the space that was added for a large record. l.mu must
+// be held.
+func (l *Log) usualSize(s *segment) int64 { return min(s.size, l.mu.size) }
 
 // replaceOddSpares replaces free segments that do not have the current segment size. This must be
 // done before the segments are needed: once the disk is full, no segment can be created, and the
@@ -142,7 +154,7 @@ func (l *Log) replaceOddSpares() error {
 		if i < 0 {
 			return nil
 		}
-		s, err := l.newSegment(l.opt.SegmentSize)
+		s, err := l.newSegment(0, l.opt.SegmentSize)
 		if errors.Is(err, errNoSegmentSpace) {
 			return nil
 		}

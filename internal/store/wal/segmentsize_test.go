@@ -6,8 +6,8 @@ import (
 	"github.com/millrace-mq/millrace/internal/platform/vfs/memdisk"
 )
 
-// A new log uses little disk space. The segment size grows when a segment fills up or is too small
-// for an entry, and is preserved across a restart.
+// A new log uses little disk space. The segment size grows when a segment fills up, and is
+// preserved across a restart.
 func TestSegmentsGrowWithUse(t *testing.T) {
 	opt := Options{FS: memdisk.New(), Dir: "wal", SegmentSize: 16 << 20, Reserve: 1, Manual: true}
 	taken := func(l *Log) int64 {
@@ -26,13 +26,14 @@ func TestSegmentsGrowWithUse(t *testing.T) {
 	if got := taken(l); got > 20<<20 || l.mu.active.size < 1<<20 {
 		t.Errorf("with 4 MiB the log takes %d bytes, and is in a segment of %d", got, l.mu.active.size)
 	}
+	grown := l.mu.active.size
 	put(t, l, GroupUpdate{Group: 2, Entries: entries(2, 1, 1, 1, l.MaxEntry())})
 	for range 2 {
 		wantEntries(t, l, 1, 1, 2, 1, 100)
 		wantEntries(t, l, 1, 3, 59, 1, 64<<10)
 		wantEntries(t, l, 2, 1, 1, 1, l.MaxEntry())
 		l = reopen(t, l)
-		if got := l.mu.active.size; got != l.opt.SegmentSize {
+		if got := l.mu.active.size; got < grown || got == l.opt.SegmentSize {
 			t.Errorf("the log goes on in a segment of %d bytes", got)
 		}
 	}
@@ -134,4 +135,32 @@ func TestSmallWritesWaitForShortPieces(t *testing.T) {
 		}
 	}
 	check(t, l.Close())
+}
+
+// An entry that is larger than a segment takes little more than its own size, also when it is
+// copied and after a restart. It is refused if the disk cannot hold it.
+func TestLargeEntryKeepsSegmentsSmall(t *testing.T) {
+	const large = 5 << 20
+	fs := memdisk.NewFaulty(1)
+	fs.SetCapacity(32 << 20)
+	l := mustOpen(t, Options{FS: fs, Dir: "wal", BusySegment: 1 << 20, Reserve: 8 << 20, Manual: true})
+	put(t, l, GroupUpdate{Group: 1, Entries: entries(1, 1, 1, 1, large), State: &HardState{Term: 1, Commit: 1}})
+	for range 2 {
+		check(t, l.Flush())
+		if used := l.Usage().Files; used > large+8<<20 || l.Full() {
+			t.Fatalf("the log takes %d KiB, and is full: %t", used>>10, l.Full())
+		}
+		l = reopen(t, l)
+		wantEntries(t, l, 1, 1, 1, 1, large)
+	}
+	fs.SetCapacity(l.Usage().Files + 4<<20)
+	check(t, l.Flush())
+	if _, ok := l.Admit(1, 1, large, true); ok {
+		t.Error("an entry that exceeds the free space is admitted")
+	}
+	if _, ok := l.Admit(1, 1, 2<<20, true); !ok {
+		t.Error("an entry that fits in the reserve is refused")
+	}
+	put(t, l, GroupUpdate{Group: 1, Entries: entries(1, 2, 2, 1, 2<<20), State: &HardState{Term: 1, Commit: 2}})
+	wantEntries(t, reopen(t, l), 1, 2, 2, 1, 2<<20)
 }

@@ -98,9 +98,9 @@ func (l *Log) shrink() error {
 // is worthwhile. It reports whether there are oversized segments to replace, and if so sets
 // l.mu.shrink.running.
 func (l *Log) lowerSegmentSize(wanted int64) bool {
-	live, largest := l.measureLiveData()
+	live := l.Usage().Live
 	size := int64(minShrunkSegment)
-	for size < max(wanted, live/targetMaxSegments, 4*largest) {
+	for size < max(wanted, live/targetMaxSegments) {
 		size *= growthFactor
 	}
 	l.mu.Lock()
@@ -114,22 +114,6 @@ func (l *Log) lowerSegmentSize(wanted int64) bool {
 	}
 	s.running = l.hasOversized()
 	return s.running
-}
-
-// measureLiveData returns the size of all live data, and an estimate of its largest entry.
-func (l *Log) measureLiveData() (bytes, largest int64) {
-	for _, n := range l.liveBytes() {
-		bytes += n
-	}
-	for _, g := range l.allGroups() {
-		g.mu.RLock()
-		for i := range g.mu.runs {
-			r := &g.mu.runs[i]
-			largest = max(largest, r.bytes/int64(max(1, len(r.offs))))
-		}
-		g.mu.RUnlock()
-	}
-	return bytes, largest
 }
 
 // isOversized reports whether s is much larger than a new segment. l.mu must be held.
