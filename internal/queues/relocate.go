@@ -43,8 +43,8 @@ func (p *Partition) LiveBytes() int64 {
 
 // RelocationBudget limits one call of Set.Relocate, in bytes of copies.
 type RelocationBudget struct {
-	// Bytes is the limit for all partitions together. A message that exceeds it is still copied,
-	// unless it is 0.
+	// Bytes is the limit for all partitions together. A message that exceeds it is still copied if
+	// the disk has space for it, unless the limit is 0.
 	Bytes int64
 	// FinalBytes is an additional limit, for partitions whose live messages all fit in it. Their
 	// relocation is certain to free more than it takes.
@@ -81,7 +81,7 @@ func (qs *Set) Relocate(ctx context.Context, log *wal.Log, budget RelocationBudg
 		if errors.Is(p.log.CheckWritable(), replog.ErrFull) && !log.Full() {
 			limit = min(limit, budget.LowBytes)
 		}
-		copied, isDone, e := p.relocate(ctx, log, limit)
+		copied, isDone, e := p.relocate(ctx, log, limit, budget)
 		*left -= copied
 		hasCopied, hasMore = hasCopied || copied > 0, hasMore || !isDone
 		if e != nil {
@@ -114,7 +114,7 @@ func (p *Partition) applied() uint64 {
 }
 
 // relocate commits relocations while the partition is wasteful, up to about limit bytes.
-func (p *Partition) relocate(ctx context.Context, log *wal.Log, limit int64) (copied int64, isDone bool, err error) {
+func (p *Partition) relocate(ctx context.Context, log *wal.Log, limit int64, budget RelocationBudget) (copied int64, isDone bool, err error) {
 	var reader replog.Reader
 	for p.Leads() && p.isWasteful(log) {
 		p.mu.Lock()
@@ -122,7 +122,7 @@ func (p *Partition) relocate(ctx context.Context, log *wal.Log, limit int64) (co
 		p.mu.Unlock()
 		if !ok {
 			break
-		} else if copied >= limit {
+		} else if copied >= limit || !p.canRelocate(log, int64(r.Bytes), budget) {
 			return copied, false, nil
 		}
 		command, err := r.Command(p.newCommandReader(&reader))
@@ -142,6 +142,18 @@ func (p *Partition) relocate(ctx context.Context, log *wal.Log, limit int64) (co
 		}
 	}
 	return copied, true, nil
+}
+
+// canRelocate reports whether the replicas have space for a relocation of the given size in bytes.
+// One that had to wait for space would hold up the acknowledgements and purges behind it.
+func (p *Partition) canRelocate(log *wal.Log, bytes int64, budget RelocationBudget) bool {
+	if bytes <= relocationBytes {
+		return true
+	}
+	if p.set.IsClustered() && errors.Is(p.log.CheckWritable(), replog.ErrFull) && bytes > budget.LowBytes {
+		return false
+	}
+	return bytes+relocationBytes <= log.MaxEssentialBytes()
 }
 
 // newCommandReader returns a function that reads commands from the local log.

@@ -41,6 +41,7 @@ type Relocation struct {
 	From, To  uint64        // the range of offsets; To is exclusive
 	Offsets   []uint64      // the pending messages in the range
 	Positions []LogPosition // of each of them
+	Bytes     uint64        // their estimated size
 }
 
 // PlanRelocation returns a relocation that raises the floor, or makes progress toward that. It has
@@ -64,6 +65,7 @@ func (m *Machine) PlanRelocation(maxBytes uint64, yieldsCheckpoints bool) (r Rel
 			r.To = at
 			break
 		}
+		r.Bytes = bytes
 		r.Offsets, r.Positions = append(r.Offsets, at), append(r.Positions, m.locate(&location, at).position(at))
 	}
 	return r, r.From < r.To
