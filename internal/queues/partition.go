@@ -10,6 +10,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/cluster/replicas"
 	"github.com/millrace-mq/millrace/internal/cluster/replog"
+	"github.com/millrace-mq/millrace/internal/platform/wake"
 	"github.com/millrace-mq/millrace/internal/protocol/drop"
 	"github.com/millrace-mq/millrace/internal/store/feature"
 	"github.com/millrace-mq/millrace/internal/store/partition"
@@ -266,6 +267,10 @@ func (p *Partition) Lead(l replog.Leadership) {
 		p.mu.dispatcher = partition.NewDispatcher(p.mu.machine, (*partitionBatchSource)(p), (*partitionDispatchSink)(p))
 		p.mu.dispatcher.LimitDeadLetters(p.hasLetterRoom)
 		p.tenure.Store(p.mu.epoch + 1)
+		if has := p.mu.machine.Settings(); p.set.peers != nil && has != (partition.Settings{}) && has != *p.queue.limits.Load() {
+			p.queue.isOutdated.Store(true)
+			wake.Signal(p.set.outdated)
+		}
 		for i := range p.mu.slots {
 			if !p.mu.slots[i].leaving && !p.join(i) {
 				lost = append(lost, p.mu.slots[i].consumer)

@@ -32,6 +32,10 @@ type Queue struct {
 	// settingsPending is true while a partition has too few in-sync replicas to apply the queue's
 	// settings. The queue rejects publishes until they are applied.
 	settingsPending atomic.Bool
+	// isOutdated is set when this node begins to lead a partition whose settings differ from the
+	// queue's. They may have changed while the partition had no leader.
+	isOutdated    atomic.Bool
+	mustConfigure bool // see Set.confirmOutdated; owned by reconcile
 	// settingsError is set if a partition failed to apply the settings for a reason other than too
 	// few in-sync replicas.
 	settingsError atomic.Pointer[error]

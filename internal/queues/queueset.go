@@ -17,6 +17,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/cluster/replicas"
 	"github.com/millrace-mq/millrace/internal/cluster/replog"
 	"github.com/millrace-mq/millrace/internal/platform/clock"
+	"github.com/millrace-mq/millrace/internal/platform/wake"
 	"github.com/millrace-mq/millrace/internal/protocol/drop"
 	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 	"github.com/millrace-mq/millrace/internal/store/partition"
@@ -75,6 +76,7 @@ type Set struct {
 	logs      replicas.ReplicatedLogs
 	peers     *replicas.Peers // nil without a cluster
 	changed   <-chan struct{} // signaled when the catalog may have changed
+	outdated  chan struct{}   // signaled after Queue.isOutdated is set
 	serials   atomic.Int64
 	startedAt int64 // node time when Open finished loading the catalog
 
@@ -130,6 +132,7 @@ func Open(ctx context.Context, o Options) (*Set, error) {
 	d := &Set{
 		o: o, log: o.Log, runner: o.Runner, caches: newCacheBudget(o.Memory), clock: o.Clock, opened: map[uint64]*Queue{},
 		logs: o.Replicas.Logs(), peers: o.Replicas.Peers(), changed: o.Replicas.Changed(), wasteful: make(chan struct{}, 1),
+		outdated: make(chan struct{}, 1),
 	}
 	d.SetPolicy(o.Policy)
 	d.backlogs.router, d.backlogs.wake = topic.NewRouter[Queue](), make(chan struct{}, 1)
@@ -237,6 +240,10 @@ func (qs *Set) watchCatalog() {
 			return
 		case <-qs.changed:
 		case <-again:
+		case <-qs.outdated:
+			if !qs.confirmOutdated() {
+				continue
+			}
 		}
 		timeout := qs.o.LeaderWaitTimeout
 		if qs.settingsPending { // do not let a queue that already timed out delay the others again
@@ -249,6 +256,30 @@ func (qs *Set) watchCatalog() {
 			qs.log.Error("failed to open queues", "error", err)
 		}
 	}
+}
+
+// confirmOutdated makes reconcile configure the queues with isOutdated, and reports whether there
+// are any. It first syncs the catalog, because a partition may as well have newer settings than
+// this node, and older limits could drop messages.
+func (qs *Set) confirmOutdated() bool {
+	all := slices.DeleteFunc(slices.Collect(maps.Values(qs.opened)), func(q *Queue) bool { return !q.isOutdated.Swap(false) })
+	if len(all) == 0 {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(qs.stopping, configureRetryInterval)
+	defer cancel()
+	isSynced := qs.o.Replicas.Sync(ctx) == nil
+	for _, q := range all {
+		if isSynced {
+			q.mustConfigure = true
+		} else {
+			q.isOutdated.Store(true)
+		}
+	}
+	if !isSynced {
+		time.AfterFunc(configureRetryInterval, func() { wake.Signal(qs.outdated) })
+	}
+	return isSynced
 }
 
 // reconcile opens, reconfigures and removes queues to match the catalog. It must not be called
@@ -327,8 +358,8 @@ func (qs *Set) openQueues(records []*catalog.QueueRecord, old map[string]*Queue)
 				p.resizeWindows()
 			}
 		}
-		if changed || old[r.Name] != q || q.settingsPending.Load() || q.settingsError.Load() != nil {
-			fresh = append(fresh, q)
+		if changed || old[r.Name] != q || q.settingsPending.Load() || q.settingsError.Load() != nil || q.mustConfigure {
+			fresh, q.mustConfigure = append(fresh, q), false
 		}
 		now[r.Name] = q
 	}

@@ -305,6 +305,18 @@ func TestOverlappingQueueChanges(t *testing.T) {
 	s.check(t, 3)
 }
 
+// A change of a queue reaches a partition that has no leader at that moment.
+func TestQueueChangesWhileItsLeaderIsIsolated(t *testing.T) {
+	if delegate(t) {
+		return
+	}
+	for node := range 3 {
+		s := newQueueScript(model.QueueSettings{})
+		s.add(Step{Kind: pauseQueue, Gap: untilIdle}).fault(Fault{Kind: cutNode, From: node, For: 6 * time.Second}).wait(20 * time.Millisecond)
+		s.add(Step{Kind: resumeQueue, Node: (node + 1) % 3, Gap: untilIdle}).enqueue(2, queueTopics[0]).check(t, 3)
+	}
+}
+
 // Applying a ban waits for the event loops, and another change of the bans waits for that.
 func TestOverlappingTenantDeletions(t *testing.T) {
 	if delegate(t) {
