@@ -91,21 +91,24 @@ var errFull = errors.New("queue: partition is full")
 // Store stores the message m and passes the result to the callback done. The callback runs either
 // immediately, or later on any goroutine. The caller must not modify m until the callback runs.
 func (p *Partition) Store(m *partition.Message, now int64, done func(partition.AppendOutcome, error)) {
-	p.storeWithin(p.queue.limits.Load(), m, now, done)
+	p.storeWithin(p.queue.limits.Load(), m, now, p.Propose, done)
 }
 
-func (p *Partition) storeWithin(limits *partition.Settings, m *partition.Message, now int64, done func(partition.AppendOutcome, error)) {
+func (p *Partition) storeWithin(limits *partition.Settings, m *partition.Message, now int64, propose proposeFunc, done func(partition.AppendOutcome, error)) {
 	var b partition.Batch
 	b.Begin(nil, limits, now)
 	if _, err := b.Add(m); err != nil {
 		done(partition.AppendOutcome{}, err)
 		return
 	}
-	p.proposeOne(&b, done)
+	proposeOne(propose, &b, done)
 }
 
+// proposeFunc proposes a batch to a partition, like Partition.Propose.
+type proposeFunc func(batch []byte, to replog.Proposer) error
+
 // proposeOne proposes a batch of one message, and calls done like Store.
-func (p *Partition) proposeOne(b *partition.Batch, done func(partition.AppendOutcome, error)) {
+func proposeOne(propose proposeFunc, b *partition.Batch, done func(partition.AppendOutcome, error)) {
 	stored := replog.ProposerFunc(func(o replog.Outcome) {
 		r := replicas.ResultOf(&o)
 		if err := cmp.Or(o.Err, r.Err); err != nil {
@@ -114,7 +117,7 @@ func (p *Partition) proposeOne(b *partition.Batch, done func(partition.AppendOut
 			done(r.Outcome(0), nil)
 		}
 	})
-	if err := p.Propose(b.Command(), stored); err != nil {
+	if err := propose(b.Command(), stored); err != nil {
 		done(partition.AppendOutcome{}, err)
 	}
 }

@@ -323,7 +323,7 @@ func (qs *Set) Unclaim(id, offset, claimant uint64, m *message.Message, done fun
 			done(true)
 			return
 		}
-		q.Partitions[0].proposeOne(&b, func(o partition.AppendOutcome, err error) {
+		proposeOne(q.Partitions[0].Propose, &b, func(o partition.AppendOutcome, err error) {
 			if err != nil || o.Status == partition.Full {
 				retry()
 			} else {

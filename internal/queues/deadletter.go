@@ -10,6 +10,7 @@ import (
 	"unicode"
 
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
+	"github.com/millrace-mq/millrace/internal/cluster/replog"
 	"github.com/millrace-mq/millrace/internal/protocol/drop"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/store/partition"
@@ -230,7 +231,45 @@ func (p *Partition) storeAwaitingLetters(q *Queue, err error) {
 func (p *Partition) storeLetter(m *partition.Message, now int64, done func(partition.AppendOutcome, error)) {
 	limits := *p.queue.limits.Load()
 	limits.MaxMessageSize = int64(p.MaxCommand()) - commandOverhead + deadLetterOverhead
-	p.storeWithin(&limits, m, now, done)
+	propose := p.Propose
+	isLow := p.hasRefusedLetter.Swap(false) || errors.Is(p.log.CheckWritable(), replog.ErrFull)
+	if isLow {
+		propose = p.proposeIntoReserve
+	}
+	p.storeWithin(&limits, m, now, propose, func(o partition.AppendOutcome, err error) {
+		if errors.Is(err, replog.ErrFull) {
+			p.hasRefusedLetter.Store(true)
+		} else if err == nil && !isLow {
+			p.set.letterReserveUsed.Store(0)
+		}
+		done(o, err)
+	})
+}
+
+// proposeIntoReserve is like Propose, for a dead letter on a low disk. A message that cannot leave
+// its queue holds up the ones behind it, and consuming those may be the only way to free space.
+func (p *Partition) proposeIntoReserve(batch []byte, to replog.Proposer) error {
+	if !p.set.claimLetterReserve(int64(len(batch))) {
+		return p.Propose(batch, to)
+	}
+	if err := p.checkBatch(batch); err != nil {
+		return err
+	}
+	return p.ProposeAdmitted(batch, to)
+}
+
+// claimLetterReserve reports whether a dead letter of the given size in bytes may use the disk
+// reserve. Dead letters leave half of it to acknowledgements and deletions.
+func (qs *Set) claimLetterReserve(bytes int64) bool {
+	log := qs.o.WAL
+	switch {
+	case log == nil || log.SpaceCritical() || bytes > log.MaxEssentialBytes()/2:
+		return false
+	case log.Full():
+		return true
+	}
+	// The low disks are those of other nodes, whose free space this node does not know.
+	return qs.letterReserveUsed.Add(bytes) <= log.Reserve()/8
 }
 
 // IsOverflowing reports whether q is a dead-letter queue that had no room for the last dead letter

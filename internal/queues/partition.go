@@ -34,6 +34,9 @@ type Partition struct {
 	tenure atomic.Uint64 // identifies this node's period as leader (see Tenure); written under mu
 
 	letterBytes atomic.Int64 // see hasLetterRoom
+	// hasRefusedLetter is true if the last dead letter for this partition met a low disk. A node
+	// without a replica has no other way to know.
+	hasRefusedLetter atomic.Bool
 
 	admission  admission
 	lostBirths lostBirths

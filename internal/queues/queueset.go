@@ -21,6 +21,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/protocol/drop"
 	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 	"github.com/millrace-mq/millrace/internal/store/partition"
+	"github.com/millrace-mq/millrace/internal/store/wal"
 	"github.com/millrace-mq/millrace/topic"
 )
 
@@ -57,6 +58,8 @@ type Options struct {
 	// SetQuota, if not nil, is called with the Raft group and the max_bytes of the history queue,
 	// before its log is opened and whenever its settings change.
 	SetQuota func(group uint64, bytes int64)
+	// WAL is the node's write-ahead log. If it is nil, dead letters never use the disk reserve.
+	WAL *wal.Log
 	// LeaderWaitTimeout limits how long the Set waits for the partitions of new queues to elect
 	// leaders after a catalog change. Queues that time out are retried later. 0 means one minute.
 	LeaderWaitTimeout time.Duration
@@ -80,9 +83,10 @@ type Set struct {
 	serials   atomic.Int64
 	startedAt int64 // node time when Open finished loading the catalog
 
-	letterBytes  atomic.Int64                  // the sum of Partition.letterBytes
-	loadedShards atomic.Pointer[func() uint64] // see UseSessions
-	subscribers  subscriberCounts
+	letterBytes       atomic.Int64                  // the sum of Partition.letterBytes
+	letterReserveUsed atomic.Int64                  // bytes; see claimLetterReserve
+	loadedShards      atomic.Pointer[func() uint64] // see UseSessions
+	subscribers       subscriberCounts
 
 	// queues and captures are copy-on-write, so readers need no lock.
 	queues   atomic.Pointer[map[string]*Queue]

@@ -229,6 +229,7 @@ func (s *Storage) openLogs(ctx context.Context, o *Options) error {
 	}
 	qo := queues.Options{
 		Replicas: s.Replicas, Log: o.Log, Clock: o.Clock, Runner: o.Runner, Memory: int64(o.Config.Queues.ReadCache), SetQuota: s.WAL.SetQuota, Drops: o.Drops,
+		WAL: s.WAL,
 	}
 	o.Step("replaying the write-ahead log")
 	if s.Queues, err = queues.Open(ctx, qo); err != nil {
