@@ -331,6 +331,10 @@ func (b *Broker) checkOrder(s *session, r *receipt) {
 	if !isCertain && m.wasResent() || b.hadFault(m.begin) && !(isCertain && r.QoS > 0 && m.outcome == Accepted) {
 		return
 	}
+	// The first copy has expired [MQTT-3.3.2-5], and a resend is a new message [MQTT-4.3.2-5].
+	if m.wasResent() && m.Expiry > 0 && b.now() > m.begin+m.Expiry {
+		return
+	}
 	for _, earlier := range s.received {
 		next := earlier.message
 		isOrdered := next.from == m.from || next.from.client == m.from.client && m.end < next.begin
