@@ -85,7 +85,7 @@ func (w *World) importUsers(mode, csv string) bool {
 }
 
 func (w *World) applyRules(rules string) {
-	w.post("config", "application/json", fmt.Sprintf(`{"set": {"access.rules": "rules.yaml"}, "rules": %q}`, rules))
+	w.post("config", "application/json", fmt.Sprintf(`{"set": {"access.rules": "rules.yaml"}, "rules": %q, "confirm_risks": true}`, rules))
 }
 
 // demote removes a user from its group.

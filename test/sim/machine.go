@@ -33,23 +33,24 @@ type Machine struct {
 
 	plan *Plan
 
-	mu        sync.Mutex
-	addr      netip.Addr
-	rng       *rand.Rand
-	logs      *memdisk.Faulty
-	state     *pebblefs.MemFS
-	slow      time.Duration // delay of each write to the log's disk
-	up        time.Time     // boot time of the machine
-	ahead     time.Duration // offset of the machine's wall clock
-	boots     int
-	low, full int // number of lowDisk and fullDisk faults in progress
-	reloads   int
-	file      string       // a key of editedFiles, or ""
-	damaged   bool         // a fault has flipped bits on the disks
-	rebuilt   bool         // the node has quarantined its data; set by checkDamage
-	hasExited *atomic.Bool // see sharedDisk
-	process   *Process
-	node      *node.Node // nil while the node is down
+	mu          sync.Mutex
+	addr        netip.Addr
+	rng         *rand.Rand
+	logs        *memdisk.Faulty
+	state       *pebblefs.MemFS
+	slow        time.Duration // delay of each write to the log's disk
+	up          time.Time     // boot time of the machine
+	ahead       time.Duration // offset of the machine's wall clock
+	boots       int
+	low, full   int // number of lowDisk and fullDisk faults in progress
+	reloads     int
+	file        string       // a key of editedFiles, or ""
+	lacksSecret bool         // see secretVariable
+	damaged     bool         // a fault has flipped bits on the disks
+	rebuilt     bool         // the node has quarantined its data; set by checkDamage
+	hasExited   *atomic.Bool // see sharedDisk
+	process     *Process
+	node        *node.Node // nil while the node is down
 }
 
 func newMachine(n *Net, seed uint64, i int, log *slog.Logger) *Machine {
@@ -109,9 +110,11 @@ func (m *Machine) loadConfig(more ...string) (*config.Config, error) {
 	var flags []config.Flag
 	for _, s := range slices.Concat(settings, m.plan.Settings, more) {
 		key, value, _ := strings.Cut(s, "=")
-		flags = append(flags, config.Flag{Name: s, Key: key, Value: value})
+		if !m.hasBareFile() || (config.Document{}).Set(key, value) != nil { // fails for a node setting
+			flags = append(flags, config.Flag{Name: s, Key: key, Value: value})
+		}
 	}
-	return config.Load(config.Source{Flags: flags})
+	return config.LoadForNode(config.Source{Flags: flags, Env: m.listVariables()})
 }
 
 // Start starts the node from the contents of its disks, and returns when it serves clients.
@@ -127,6 +130,9 @@ func (m *Machine) Start(ctx context.Context) error {
 	m.applyCapacity()
 	m.mu.Unlock()
 	options := []node.Option{node.WithNetworkAndClock(process, m.clock()), node.OnDisk(disk)}
+	if q := m.plan.Sequence; q != nil && q.ChecksFiles {
+		options = append(options, node.WithSettings(func() (*config.Config, error) { return m.loadConfig() }))
+	}
 	if m.plan.SmallTurns {
 		options = append(options, node.WithSmallTurns())
 	}
@@ -135,7 +141,6 @@ func (m *Machine) Start(ctx context.Context) error {
 	setProcess(0)
 	if err != nil {
 		process.Kill()
-		m.repairFile()
 		return err
 	}
 	m.mu.Lock()
@@ -266,7 +271,7 @@ func (w *World) changeLimits(m *Machine) error {
 	n, window := m.node, []int{256, 4, 32}[m.reloads%3]
 	m.mu.Unlock()
 	if !m.plan.Standalone {
-		w.post("config", "application/json", fmt.Sprintf(`{"set": {"limits.max_inflight": "%d", "limits.receive_maximum": "%d"}}`, window, 64+window))
+		w.post("config", "application/json", fmt.Sprintf(`{"set": {"limits.max_inflight": "%d", "limits.receive_maximum": "%d"}, "confirm_risks": true}`, window, 64+window))
 		return nil
 	}
 	cfg, err := m.loadConfig(fmt.Sprint("limits.max_inflight=", window), fmt.Sprint("limits.receive_maximum=", 64+window))

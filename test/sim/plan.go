@@ -85,6 +85,9 @@ const topics = 2
 
 // Make returns the plan for a seed.
 func Make(seed uint64) *Plan {
+	if seed >= firstFileSeed {
+		return generateFileSequence(seed)
+	}
 	if seed >= firstSequenceSeed {
 		return generateSequence(seed)
 	}
@@ -172,6 +175,7 @@ const (
 	firstRaceSeed            = 100_000_000
 	firstSpaceSeed           = 110_000_000
 	firstSequenceSeed        = 200_000_000
+	firstFileSeed            = 300_000_000
 )
 
 // addBadLinkRestart adds faults on both links of one node, and restarts a node at about the same

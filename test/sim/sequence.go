@@ -25,6 +25,9 @@ type Sequence struct {
 
 	// HasLedger is true if steps change the cluster settings; see model.Settings.
 	HasLedger bool
+	// ChecksFiles is true if the model also checks the alarms; see model.NodeFile. If StartsBare is
+	// true, the files have no cluster settings until they are edited.
+	ChecksFiles, StartsBare bool
 
 	MaxPublishDelay time.Duration // see model.Broker
 
@@ -110,6 +113,9 @@ const (
 	applySettings    stepKind = "apply the settings"
 	rollBackSettings stepKind = "roll back the settings"
 	editFile         stepKind = "reload a file that is"
+	applyFile        stepKind = "apply its file"
+	reapplyExport    stepKind = "export the settings, and apply them"
+	toggleSecret     stepKind = "remove or restore its secret, and reload"
 	publishToLedger  stepKind = "publish to the ledger"
 )
 

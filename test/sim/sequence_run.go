@@ -49,6 +49,9 @@ func (q *Sequence) listSettings(m *Machine) []string {
 	if q.HasLedger {
 		settings = append(settings, m.listFile()...)
 	}
+	if q.ChecksFiles {
+		settings = append(settings, q.listFileSettings()...)
+	}
 	slices.Sort(settings)
 	return settings
 }
@@ -187,6 +190,9 @@ func (r *sequenceRun) take(s Step) {
 	case s.Kind == applySettings || s.Kind == rollBackSettings:
 		r.logStep(s)
 		r.pending.Go(func() { r.changeSettings(s) })
+	case s.Kind == applyFile || s.Kind == reapplyExport || s.Kind == toggleSecret:
+		r.logStep(s)
+		r.pending.Go(func() { r.takeFileStep(s) })
 	case s.Kind == editFile:
 		r.logStep(s)
 		r.pending.Go(func() { r.editFile(r.nodes[s.Node], s.Name) })

@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"slices"
 
+	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/test/sim/model"
 )
 
@@ -16,6 +17,9 @@ const (
 
 // seededSettings are those of the file with which the cluster is created.
 var seededSettings = model.Settings{Label: 500, MaxDepth: 2}
+
+// bareSettings are those of a file without cluster settings.
+var bareSettings = model.Settings{Label: config.Default().Limits.MaxClientID}
 
 // listFile returns the settings of a node's file that sequences change.
 func listFile(s model.Settings) []string {
@@ -29,7 +33,7 @@ func listFile(s model.Settings) []string {
 // editedFiles holds what an operator may leave in a node's file without applying it.
 var editedFiles = map[string][]string{
 	"old":         listFile(seededSettings),
-	"new":         listFile(model.Settings{Label: 499, MaxDepth: 1}),
+	"new":         listFile(fileSettings["new"]),
 	"conflicting": append(listFile(seededSettings), ledgerKey+"partitions=3"),
 	"invalid":     append(listFile(model.Settings{Label: 498, MaxDepth: 1}), "access.rules=/missing/rules.yaml"),
 }
@@ -66,20 +70,36 @@ func (g *generator) chooseSettingsSteps() {
 func (r *sequenceRun) setUpSettings() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.model.AnswerSettings(r.model.ApplySettings(seededSettings), seededSettings, model.Accepted, true)
-	r.versions = []settingsVersion{{1, seededSettings}}
+	first := bareSettings
+	if !r.StartsBare {
+		first, r.versions = seededSettings, []settingsVersion{{1, seededSettings}}
+	}
+	r.model.AnswerSettings(r.model.ApplySettings(first), first, model.Accepted, true)
+	for _, m := range r.nodes {
+		r.model.CheckFile(m.Name, model.NodeFile{Settings: first}, first)
+	}
 }
 
 // changeSettings applies new settings, or those of the version that is s.Window before the last.
 func (r *sequenceRun) changeSettings(s Step) {
 	r.mu.Lock()
-	change := map[string]any{"confirm": s.IsConfirmed}
+	change := map[string]any{}
+	set := map[string]string{labelKey: fmt.Sprint(s.Settings.Label), ledgerKey + "max_depth": fmt.Sprint(s.Settings.MaxDepth)}
 	if s.Kind == rollBackSettings {
 		v := r.versions[max(0, len(r.versions)-2-s.Window)]
 		s.Settings, change["rollback"] = v.Settings, v.number
-	} else {
-		change["set"] = map[string]string{labelKey: fmt.Sprint(s.Settings.Label), ledgerKey + "max_depth": fmt.Sprint(s.Settings.MaxDepth)}
+	} else if change["set"] = set; r.ChecksFiles {
+		set[ledgerKey+"overflow"], set[config.RulesKey] = "drop_oldest", "rules.yaml"
+		change["rules"] = fmt.Sprintln("rules: [{allow: all}, {allow: all, queues: ['*']}] #", s.Settings.Label)
 	}
+	r.mu.Unlock()
+	r.requestSettings(s, change)
+}
+
+// requestSettings sends a change that results in s.Settings.
+func (r *sequenceRun) requestSettings(s Step, change map[string]any) {
+	change["confirm"], change["confirm_risks"] = s.IsConfirmed, true
+	r.mu.Lock()
 	op := r.model.ApplySettings(s.Settings)
 	r.mu.Unlock()
 	outcome, body := r.request(s.Node, http.MethodPost, "config", change)
@@ -113,15 +133,6 @@ func (m *Machine) listFile() []string {
 	return editedFiles[m.file]
 }
 
-// repairFile undoes an invalid edit, as an operator does after a failed start.
-func (m *Machine) repairFile() {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	if m.file == "invalid" {
-		m.file = "old"
-	}
-}
-
 // checkSettings has the model check the settings of each node. The cluster must be idle.
 func (r *sequenceRun) checkSettings() {
 	var all []model.Settings
@@ -135,7 +146,12 @@ func (r *sequenceRun) checkSettings() {
 			MaxDepth int `json:"max_depth"`
 		}
 	}
-	if outcome, body := r.request(0, http.MethodGet, "queues/ledger", nil); outcome != model.Accepted || json.Unmarshal(body, &ledger) != nil {
+	if r.ChecksFiles {
+		r.checkFiles(all[0])
+	}
+	if outcome, body := r.request(0, http.MethodGet, "queues/ledger", nil); all[0] == bareSettings && outcome == model.Rejected {
+		ledger.Messages = 0 // nothing has declared it
+	} else if outcome != model.Accepted || json.Unmarshal(body, &ledger) != nil {
 		r.reportViolation(model.RuleSettings, "", "the ledger is unavailable: %s", body)
 		return
 	}

@@ -592,6 +592,16 @@ func TestFilesDoNotChangeTheSettings(t *testing.T) {
 	s.check(t, 3)
 }
 
+// A node runs what its operator has last asked for, or raises an alarm.
+func TestFileSequences(t *testing.T) {
+	for seed := range uint64(4) {
+		t.Run(fmt.Sprint(firstFileSeed+seed), func(t *testing.T) {
+			t.Parallel()
+			checkCase(t, simbuild.Case{Seed: firstFileSeed + seed})
+		})
+	}
+}
+
 // A group ends with the deleted session of its last member, so it keeps no later message.
 func TestGroupEndsWithADeletedSession(t *testing.T) {
 	t.Parallel()

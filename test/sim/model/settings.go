@@ -15,6 +15,8 @@ type Settings struct {
 type clusterSettings struct {
 	register[Settings]
 	entries []*Operation // the publishes to the ledger
+	// files holds the Label of each node's file when that was last in effect.
+	files map[string]int
 }
 
 // ApplySettings begins a change or a rollback of the cluster settings. Nothing else changes them,
@@ -63,5 +65,34 @@ func (b *Broker) CheckSettings(nodes []Settings, messages int) {
 	}
 	if n := b.countKept(now); messages < n {
 		b.violate(RuleLost, "the ledger holds %d of %d messages", messages, n)
+	}
+}
+
+// NodeFile describes a node's own configuration, and the node's alarms.
+type NodeFile struct {
+	Settings
+	IsUnusable  bool // the cluster would reject the file, whatever its Settings
+	LacksSecret bool
+
+	ReportsEdits, ReportsSecret bool
+}
+
+// CheckFile checks that a node reports each edit that is not in effect, and a missing secret. It
+// must be called whenever the file or the settings in effect have changed, once the cluster is
+// idle.
+func (b *Broker) CheckFile(node string, f NodeFile, inEffect Settings) {
+	if b.settings.files == nil {
+		b.settings.files = map[string]int{}
+	}
+	if !f.IsUnusable && f.Label == inEffect.Label {
+		b.settings.files[node] = f.Label
+	}
+	if (f.IsUnusable || f.Label != b.settings.files[node]) && !f.ReportsEdits {
+		b.violate(RuleSettings, "%s has no alarm, although its file has changed to %+v, and %+v is in effect", node, f, inEffect)
+	} else if !f.IsUnusable && f.Settings == inEffect && f.ReportsEdits {
+		b.violate(RuleSettings, "%s reports an edit, although its file is in effect", node)
+	}
+	if f.LacksSecret != f.ReportsSecret {
+		b.violate(RuleSettings, "%s lacks its secret: %t, but reports that: %t", node, f.LacksSecret, f.ReportsSecret)
 	}
 }
