@@ -109,21 +109,45 @@ func (a *adminCommand) callAndWait(method, path string) error {
 
 func clusterRebalanceCommand() *cobra.Command {
 	var q adminCommand
-	return q.bind(&cobra.Command{
+	var expected int
+	c := q.bind(&cobra.Command{
 		Use:   "rebalance",
 		Short: "Rebalance replicas and leaders across the nodes",
 		Long: `Distribute replicas and leaders evenly across the nodes, and wait for completion.
 
 The cluster rebalances automatically when a node joins, leaves or recovers. This command
 also undoes manual placements made with "millrace cluster transfer".`,
-		Example: "  millrace cluster rebalance",
+		Example: "  millrace cluster rebalance\n  millrace cluster rebalance --expect-nodes 3",
 		Args:    argRange(0, 0),
 	}, func([]string) error {
+		if err := q.checkNodeCount(expected); err != nil {
+			return err
+		}
 		if err := q.callAndWait(http.MethodPost, clusterPath+"/rebalance"); err != nil {
 			return err
 		}
 		return q.printResult(map[string]bool{"balanced": true}, "replicas and leaders are balanced")
 	})
+	c.Flags().IntVar(&expected, "expect-nodes", 0, "fail unless the cluster has this `number` of running members")
+	return c
+}
+
+// checkNodeCount returns an error unless the cluster has the expected number of running members. It
+// waits briefly for nodes that are starting. 0 means any number.
+func (a *adminCommand) checkNodeCount(expected int) error {
+	for end := time.Now().Add(15 * time.Second); expected > 0; {
+		var s admin.Cluster
+		if err := a.call(a.ctx, http.MethodGet, clusterPath, nil, &s); err != nil {
+			return err
+		}
+		up := len(slices.DeleteFunc(s.Nodes, func(n admin.ClusterNode) bool { return !n.Up }))
+		if up == expected {
+			break
+		} else if up > expected || time.Now().After(end) || !clock.Sleep(a.ctx, 200*time.Millisecond) {
+			return fmt.Errorf("the cluster has %s instead of %d; see `millrace cluster status`, and the logs of the other nodes", pluralize(up, "running member"), expected)
+		}
+	}
+	return nil
 }
 
 func clusterTransferCommand() *cobra.Command {

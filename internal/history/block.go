@@ -346,3 +346,13 @@ func (f topicBloomFilter) mayMatch(filter string) bool {
 	}
 	return len(f) > 0 && eachProbe(bloomKey([]byte(filter)), len(f), func(at int, bit byte) bool { return f[at]&bit != 0 })
 }
+
+// HasPublishedMessages reports whether a block has any message outside of $history/. A node also
+// writes blocks when it starts and stops. It returns true for an invalid block.
+func HasPublishedMessages(block []byte) (found bool) {
+	h, messages, err := decodeHead(block)
+	if err == nil {
+		err = h.each(messages, func(_ int, _ int64, e *blockEntry) { found = found || !bytes.HasPrefix(e.topic, []byte("$history/")) })
+	}
+	return found || err != nil
+}

@@ -1,15 +1,14 @@
 package membership
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"sync"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/cluster/mesh"
+	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/platform/clock"
 	"github.com/millrace-mq/millrace/internal/store/feature"
 )
@@ -18,9 +17,10 @@ import (
 type (
 	identityRequest  struct{}
 	identityResponse struct {
-		Cluster   string             `json:"cluster,omitempty"` // empty if not in a cluster yet
-		Folder    string             `json:"folder"`
-		Protocols mesh.ProtocolRange `json:"protocols"`
+		Cluster     string             `json:"cluster,omitempty"` // empty if not in a cluster yet
+		Folder      string             `json:"folder"`
+		Protocols   mesh.ProtocolRange `json:"protocols"`
+		HasSettings bool               `json:"has_settings,omitempty"` // see Options.HasSettings
 	}
 	joinRequest struct {
 		Node      catalog.Node       `json:"node"`
@@ -44,7 +44,7 @@ func (m *LocalMember) handleJoin(ctx context.Context, q *joinRequest) (*joinResp
 		return nil, err
 	}
 	all := m.replicas.Load()
-	if all == nil {
+	if all == nil || !all.Table().IsFormed() {
 		return nil, ErrStarting
 	}
 	number, err := all.AddNode(ctx, &q.Node, q.Supports, q.Settings, q.Replaces...)
@@ -54,17 +54,48 @@ func (m *LocalMember) handleJoin(ctx context.Context, q *joinRequest) (*joinResp
 	return &joinResponse{Cluster: m.sharedID.Load().Cluster, Number: number, Nodes: all.Nodes(), Now: m.clock.Now()}, nil
 }
 
+// handleReadSettings returns the current cluster settings to a node that wants to join.
+func (m *LocalMember) handleReadSettings(context.Context, *struct{}) (*config.Document, error) {
+	all := m.replicas.Load()
+	if all == nil || !all.Table().IsFormed() {
+		return nil, ErrStarting
+	}
+	return &all.Table().Configuration.Current().Settings, nil
+}
+
+// errUnusableSettings ends the attempts to join. A node that became a voter and then exited would
+// cost the cluster its quorum.
+var errUnusableSettings = errors.New("this node has not joined the cluster, because it cannot use the cluster's settings")
+
+// requestJoin asks the node at an address to add this one to its cluster.
+func (m *LocalMember) requestJoin(ctx context.Context, address string) (*joinResponse, error) {
+	if m.rebuild.Cluster == "" { // the cluster already depends on a node that is being rebuilt
+		settings, err := callWithTimeout[config.Document](ctx, &m.caller, address, "ReadSettings", &struct{}{})
+		if err != nil {
+			return nil, err
+		} else if err := m.checkSettings(*settings); err != nil {
+			return nil, fmt.Errorf("%w: %w", errUnusableSettings, err)
+		}
+	}
+	sent := m.clock.Now()
+	a, err := callWithTimeout[joinResponse](ctx, &m.caller, address, "Join", &joinRequest{m.self, mesh.SupportedProtocols(), feature.Supported(), m.settings, m.rebuild.Predecessors})
+	if err == nil {
+		m.clock.Adopt(a.Now, sent) // timestamps in queues are shared by all nodes
+	}
+	return a, err
+}
+
 // joinPause is the delay between attempts to contact the nodes in cluster.join.
 const joinPause = 200 * time.Millisecond
 
 // join retries until this new node has joined the cluster of the nodes in cluster.join, or ctx is
-// done. If all of those nodes are new, one of them bootstraps the cluster: the node whose random
-// data directory ID is the lowest.
+// done. If all of those nodes are new, one of them bootstraps the cluster: among those with
+// cluster settings, if any, the node whose random data directory ID is the lowest.
 func (m *LocalMember) join(ctx context.Context) error {
 	lastLogged := ""
 	for {
 		joined, err := m.tryJoin(ctx)
-		if joined || ctx.Err() != nil {
+		if joined || ctx.Err() != nil || errors.Is(err, errUnusableSettings) {
 			return errors.Join(err, context.Cause(ctx))
 		}
 		if err != nil && err.Error() != lastLogged {
@@ -93,14 +124,14 @@ func (m *LocalMember) tryJoin(ctx context.Context) (joined bool, err error) {
 		case who.Cluster != "" && m.rebuild.Cluster != "" && who.Cluster != m.rebuild.Cluster:
 			missing = append(missing, fmt.Errorf("%s: %w", address, errOtherCluster))
 		case who.Cluster != "":
-			sent := m.clock.Now()
-			a, err := callWithTimeout[joinResponse](ctx, &m.caller, address, "Join", &joinRequest{m.self, mesh.SupportedProtocols(), feature.Supported(), m.settings, m.rebuild.Predecessors})
+			a, err := m.requestJoin(ctx, address)
 			if err == nil {
-				m.clock.Adopt(a.Now, sent) // timestamps in queues are shared by all nodes
 				return true, m.completeJoin(a)
+			} else if errors.Is(err, errUnusableSettings) {
+				return false, err
 			}
 			missing = append(missing, err)
-		case who.Folder < m.id.Folder:
+		case who.HasSettings == m.hasSettings && who.Folder < m.id.Folder, who.HasSettings && !m.hasSettings:
 			first = false
 		}
 	}
@@ -108,25 +139,6 @@ func (m *LocalMember) tryJoin(ctx context.Context) (joined bool, err error) {
 		return true, m.bootstrap()
 	}
 	return false, errors.Join(missing...)
-}
-
-// checkContacts returns an error if a node in cluster.join belongs to another cluster. It is for a
-// node that has run alone, and would otherwise serve clients as a separate broker.
-func (m *LocalMember) checkContacts(ctx context.Context) error {
-	errs := make([]error, len(m.cfg.Join))
-	var asking sync.WaitGroup
-	for i, address := range m.cfg.Join {
-		asking.Go(func() {
-			who, err := callWithTimeout[identityResponse](ctx, &m.caller, address, "Who", &identityRequest{})
-			if err == nil && who.Cluster != "" && who.Cluster != m.id.Cluster {
-				errs[i] = fmt.Errorf("cluster.join: %s belongs to another cluster, and this node has already run on its own. "+
-					"To join that cluster, move this node's data directory away and start again; its sessions and messages are not merged. "+
-					"To keep this node separate, remove cluster.join", address)
-			}
-		})
-	}
-	asking.Wait()
-	return cmp.Or(errs...)
 }
 
 // completeJoin adopts and saves the identity and node list from a join response.

@@ -38,29 +38,38 @@ type Options struct {
 	// AwaitDisconnected blocks until the node has disconnected its clients after Halt, or until ctx
 	// is done.
 	AwaitDisconnected func(ctx context.Context)
+	// HasSettings is true if the node's own configuration has cluster settings. Such a node is
+	// preferred as the first node of a new cluster.
+	HasSettings bool
+	// CheckSettings returns an error if the node cannot run the settings of the cluster that it is
+	// about to join.
+	CheckSettings func(config.Document) error
 }
 
 // LocalMember is this node as a member of its cluster. Its methods are safe for concurrent use
 // after Serve has returned.
 type LocalMember struct {
-	cfg        *config.Cluster
-	log        *slog.Logger
-	dir        *datadir.Dir
-	wal        *wal.Log
-	rebuild    datadir.Rebuild  // as read at startup
-	id         datadir.Identity // as stored on disk
-	sharedID   atomic.Pointer[datadir.Identity]
-	self       catalog.Node
-	settings   catalog.NodeSettings // as configured at startup
-	nodes      []catalog.Node       // cluster members as known at startup
-	justJoined bool                 // the node joined the cluster during this startup
-	caller     mesh.RPCClient
-	network    mesh.Network // nil means TCP
-	clock      *clock.Clock
-	halt       func(reason string) // Options.Halt
-	logEnds    *savedLogEnds       // nil on a standalone node
-	listener   *mesh.PeerListener
-	mesh       *mesh.Mesh
+	cfg           *config.Cluster
+	log           *slog.Logger
+	dir           *datadir.Dir
+	wal           *wal.Log
+	rebuild       datadir.Rebuild  // as read at startup
+	id            datadir.Identity // as stored on disk
+	sharedID      atomic.Pointer[datadir.Identity]
+	self          catalog.Node
+	settings      catalog.NodeSettings // as configured at startup
+	nodes         []catalog.Node       // cluster members as known at startup
+	justJoined    bool                 // the node joined the cluster during this startup
+	caller        mesh.RPCClient
+	network       mesh.Network // nil means TCP
+	clock         *clock.Clock
+	halt          func(reason string)         // Options.Halt
+	logEnds       *savedLogEnds               // nil on a standalone node
+	hasSettings   bool                        // Options.HasSettings
+	checkSettings func(config.Document) error // Options.CheckSettings
+	foreign       atomic.Pointer[[]string]    // see ListForeignContacts
+	listener      *mesh.PeerListener
+	mesh          *mesh.Mesh
 	// Handles client connections forwarded by peers; nil without durable sessions.
 	visit    func(node uint64, c net.Conn)
 	replicas atomic.Pointer[replicas.Controller] // nil until Serve is called
@@ -79,6 +88,7 @@ var errMissingAddress = errors.New("the data directory belongs to a member of a 
 func Open(ctx context.Context, o *Options, dir *datadir.Dir, id datadir.Identity, w *wal.Log) (*LocalMember, error) {
 	cfg := o.Config
 	m := &LocalMember{cfg: &cfg.Cluster, settings: catalog.NodeSettings{Zone: cfg.Node.Zone}, log: o.Log, dir: dir, wal: w, id: id, clock: o.Clock, network: o.Network, halt: o.Halt}
+	m.hasSettings, m.checkSettings = o.HasSettings, o.CheckSettings
 	err := dir.ReadJSON(datadir.NodesFile, &m.nodes)
 	if err == nil {
 		m.rebuild, err = dir.ReadRebuild(id)
@@ -173,9 +183,9 @@ func (m *LocalMember) listen(name string, answers []mesh.RPCMethod) (err error) 
 	m.sharedID.Store(&id)
 	who := mesh.NewRPCMethod("Who", func(context.Context, *identityRequest) (*identityResponse, error) {
 		id := m.sharedID.Load()
-		return &identityResponse{id.Cluster, id.Folder, mesh.SupportedProtocols()}, nil
+		return &identityResponse{id.Cluster, id.Folder, mesh.SupportedProtocols(), m.hasSettings}, nil
 	})
-	answers = append([]mesh.RPCMethod{who, mesh.NewRPCMethod("Join", m.handleJoin), mesh.NewRPCMethod("CheckMember", m.handleCheckMember)}, answers...)
+	answers = append([]mesh.RPCMethod{who, mesh.NewRPCMethod("Join", m.handleJoin), mesh.NewRPCMethod("ReadSettings", m.handleReadSettings), mesh.NewRPCMethod("CheckMember", m.handleCheckMember)}, answers...)
 	answers = append(answers, mesh.NewRPCMethod("ReadEntry", m.handleReadEntry), mesh.NewRPCMethod("CheckRebuild", m.handleCheckRebuild))
 	m.listener, err = mesh.Listen(m.network, m.cfg.Address, m.caller.TLS, string(m.cfg.Token), m.log, answers...)
 	if err != nil {

@@ -82,11 +82,20 @@ type Storage struct {
 // Open opens the node's storage and blocks until all state is recovered or ctx is done. If it
 // returns an error, nothing is left open.
 func Open(ctx context.Context, o *Options) (*Storage, error) {
+	s, err := open(ctx, o, false)
+	if errors.Is(err, membership.ErrForeignContact) {
+		return open(ctx, o, true)
+	}
+	return s, err
+}
+
+// open implements Open. hasForeignContact is for resetIfUnused.
+func open(ctx context.Context, o *Options, hasForeignContact bool) (*Storage, error) {
 	cfg, log := o.Config, o.Log
 	s := &Storage{fs: o.Disk.Log, root: cfg.Node.DataDir, clustered: cfg.Cluster.Address != ""}
 	s.healer.ctx, s.healer.stop = context.WithCancel(context.Background())
 	s.fatal, s.fail = context.WithCancelCause(context.Background())
-	if err := s.openFiles(ctx, o); err != nil {
+	if err := s.openFiles(ctx, o, hasForeignContact); err != nil {
 		s.fail(err)
 		return nil, errors.Join(fmt.Errorf("node.data_dir: %w", WithRecoveryHint(err)), s.Close())
 	}
@@ -120,7 +129,7 @@ func Open(ctx context.Context, o *Options) (*Storage, error) {
 
 // openFiles opens the data directory, the session store and the write-ahead log. The log is opened
 // last, to verify that it contains all entries that the session store has applied.
-func (s *Storage) openFiles(ctx context.Context, o *Options) (err error) {
+func (s *Storage) openFiles(ctx context.Context, o *Options, hasForeignContact bool) (err error) {
 	cfg, d := o.Config, o.Disk
 	o.Step("opening the data directory")
 	if s.Dir, err = datadir.Open(s.fs, s.root); err != nil {
@@ -149,6 +158,9 @@ func (s *Storage) openFiles(ctx context.Context, o *Options) (err error) {
 		return err
 	}
 	if err := s.quarantineIfRequested(ctx, o, so); err != nil {
+		return err
+	}
+	if err := s.resetIfUnused(o, so, hasForeignContact); err != nil {
 		return err
 	}
 	applied := func(int) uint64 { return 0 }

@@ -35,6 +35,9 @@ const (
 	UsageFile = "USAGE"
 	// TimelineFile holds the node's record of alarms, node changes and admin actions.
 	TimelineFile = "TIMELINE"
+	// BaselineFile records the cluster settings of the node's own configuration that were in
+	// effect.
+	BaselineFile = "BASELINE"
 	// TicketsFile holds the secrets for TLS session tickets.
 	TicketsFile = "TICKETS"
 

@@ -6,6 +6,7 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
+	"path"
 	"slices"
 
 	"github.com/millrace-mq/millrace/internal/platform/vfs"
@@ -92,4 +93,28 @@ func parseIdentity(text string) (id Identity, err error) {
 		return id, fmt.Errorf("%w: %s is malformed: node %d of cluster %q", ErrIdentity, IdentityFile, id.Node, id.Cluster)
 	}
 	return id, nil
+}
+
+// DeleteLog deletes the write-ahead log in one step. It must not be open.
+func (d *Dir) DeleteLog() error {
+	deleted := path.Join(d.path, Log+".deleted")
+	if err := d.fs.Rename(path.Join(d.path, Log), deleted); err != nil && !errors.Is(err, vfs.ErrNotExist) {
+		return err
+	}
+	err := d.Remove(LogEnd)        // also syncs the rename
+	names, _ := d.fs.List(deleted) // an interrupted call may have removed it
+	for _, name := range names {
+		err = errors.Join(err, d.fs.Remove(path.Join(deleted, name)))
+	}
+	return errors.Join(err, d.Remove(Log+".deleted"))
+}
+
+// ForgetCluster gives the directory a new identity that belongs to no cluster. Its stores must have
+// been deleted.
+func (d *Dir) ForgetCluster() (Identity, error) {
+	if err := errors.Join(d.Remove(NodesFile), d.Remove(PeersFile), d.Remove(BaselineFile)); err != nil {
+		return Identity{}, err
+	}
+	id := Identity{Folder: NewID()}
+	return id, d.SetIdentity(id)
 }

@@ -1,6 +1,7 @@
 package sessionstore
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"io/fs"
@@ -118,4 +119,28 @@ func MoveStore(o StoreOptions, to string) error {
 		return err
 	}
 	return errors.Join(parent.Sync(), parent.Close())
+}
+
+// DeleteStore deletes the store in o.Dir in one step. It must not be open.
+func DeleteStore(o StoreOptions) error {
+	deleted, disk := o.Dir+".deleted", o.pebbleOptions().FS
+	if err := cmp.Or(disk.RemoveAll(deleted), MoveStore(o, deleted)); err != nil {
+		return err
+	}
+	return disk.RemoveAll(deleted)
+}
+
+// IsEmpty reports whether the tables have no session and no retained message.
+func (s *Store) IsEmpty() (bool, error) {
+	errFound := errors.New("found")
+	for shard := range s.machines {
+		for _, kind := range []byte{kindSession, kindRetained} {
+			if err := s.scan(shard, kind, func(_, _ []byte) error { return errFound }); errors.Is(err, errFound) {
+				return false, nil
+			} else if err != nil {
+				return false, err
+			}
+		}
+	}
+	return true, nil
 }
