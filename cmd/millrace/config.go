@@ -21,7 +21,9 @@ type configFlags struct {
 	file, mqtt, ws, admin, data, cluster, join string
 	set                                        []string
 
-	hadContent atomic.Bool // an earlier load found content
+	isForNode   bool        // see config.LoadForNode
+	hadContent  atomic.Bool // an earlier load found content
+	hasReadPipe atomic.Bool
 }
 
 func (c *configFlags) addFlags(f *pflag.FlagSet) {
@@ -60,6 +62,8 @@ func (c *configFlags) load() (*config.Config, error) {
 		} else if err == nil && len(text) == 0 {
 			fmt.Fprintf(os.Stderr, "millrace: warning: %s is empty, so the default settings apply\n", c.file)
 		}
+	} else if err == nil && info.Mode()&os.ModeNamedPipe != 0 && c.hasReadPipe.Swap(true) {
+		return nil, fmt.Errorf("%s is a pipe, and cannot be read again; restart the node to change its settings", c.file)
 	}
 	var flags []config.Flag
 	listener := func(flag, address string) {
@@ -94,7 +98,11 @@ func (c *configFlags) load() (*config.Config, error) {
 		}
 		flags = append(flags, config.Flag{Name: "--set", Key: key, Value: value})
 	}
-	return config.Load(config.Source{File: c.file, Env: os.Environ(), Flags: flags})
+	source := config.Source{File: c.file, Env: os.Environ(), Flags: flags}
+	if c.isForNode {
+		return config.LoadForNode(source)
+	}
+	return config.Load(source)
 }
 
 func configCommand() *cobra.Command {
@@ -129,7 +137,11 @@ writable. It changes nothing, and is safe to run while a node uses the same conf
 			if err != nil {
 				return err
 			}
-			if err := millrace.Check(conf); err != nil {
+			check := millrace.Check
+			if s.isForNode {
+				check = node.CheckStart
+			}
+			if err := check(conf); err != nil {
 				return err
 			}
 			for _, w := range node.Warnings(conf) {
@@ -141,6 +153,7 @@ writable. It changes nothing, and is safe to run while a node uses the same conf
 		},
 	}
 	s.addFlags(c.Flags())
+	c.Flags().BoolVar(&s.isForNode, "before-start", false, "ignore missing secrets of features and, on a cluster node, the cluster settings, because those need not prevent a start")
 	return c
 }
 

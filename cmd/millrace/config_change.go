@@ -5,8 +5,11 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"math"
 	"net/http"
+	"os"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -32,7 +35,8 @@ type configChangeCommand struct {
 // applies.
 func (a *configChangeCommand) bindChange(c *cobra.Command, prepare func(args []string) error) *cobra.Command {
 	f := c.Flags()
-	f.BoolVarP(&a.isConfirmed, "yes", "y", false, "apply the change without asking, even if it drops messages or removes an access check")
+	f.BoolVarP(&a.isConfirmed, "yes", "y", false, "apply the change without asking, even if it deletes messages")
+	f.BoolVar(&a.change.ConfirmRisks, "confirm-risks", false, "apply the change without asking, unless it deletes messages")
 	f.BoolVar(&a.change.DryRun, "dry-run", false, "validate and preview the change without applying it")
 	f.StringVarP(&a.change.Comment, "message", "m", "", "`note` for the history")
 	version := f.Uint64("if-version", 0, "fail unless this `number` is the current version")
@@ -56,6 +60,12 @@ func (a *configChangeCommand) preview() (result admin.ConfigResult, err error) {
 	}
 	for _, c := range result.Changes {
 		fmt.Fprintln(a.out, describeChange(&c))
+		for _, line := range c.Lines {
+			fmt.Fprintln(a.out, "   ", printable(line))
+		}
+	}
+	for _, warning := range result.Warnings {
+		fmt.Fprintln(a.out, "warning:", warning)
 	}
 	for _, loss := range result.Losses {
 		fmt.Fprintln(a.out, "!", loss)
@@ -71,13 +81,20 @@ func (a *configChangeCommand) apply(c *cobra.Command) error {
 	case a.change.DryRun:
 		a.warnIfPartial(preview.Missing)
 		return a.printResult(preview, "%s; nothing was applied", pluralize(len(preview.Changes), "change"))
-	case len(preview.Losses) > 0:
-		if err := confirm(c, a.isConfirmed, "the change %s", strings.Join(preview.Losses, ", and ")); err != nil {
+	}
+	given := admin.ConfirmsNothing
+	if a.change.ConfirmRisks {
+		given = admin.ConfirmsRisks
+	}
+	if question := preview.Unconfirmed(given); question != "" {
+		if err := confirm(c, a.isConfirmed, "%s", question); err != nil && len(preview.Losses) == 0 {
+			return errors.New(strings.Replace(err.Error(), "pass --yes", "pass --confirm-risks or --yes", 1))
+		} else if err != nil {
 			return err
 		}
 	}
-	// The answer holds only for the version that was previewed.
-	a.change.Version, a.change.Confirm = &preview.Previous, a.isConfirmed || len(preview.Losses) > 0
+	// The answer holds only for the version and the losses that were previewed.
+	a.change.Version, a.change.ConfirmRisks, a.change.Confirm = &preview.Previous, true, a.isConfirmed || len(preview.Losses) > 0
 	var result admin.ConfigResult
 	if err := a.call(a.ctx, http.MethodPost, configPath, &a.change, &result); err != nil {
 		return err
@@ -90,6 +107,9 @@ func (a *configChangeCommand) apply(c *cobra.Command) error {
 	for _, n := range result.Nodes {
 		if len(n.RestartRequired) > 0 {
 			lines = append(lines, n.Node+": restart required for "+strings.Join(n.RestartRequired, ", "))
+		}
+		for _, feature := range slices.Sorted(maps.Keys(n.Unavailable)) {
+			lines = append(lines, n.Node+": unavailable: "+n.Unavailable[feature])
 		}
 		if n.Error != "" {
 			failures = append(failures, fmt.Errorf("version %d is not in effect on %s: %s", result.Version, n.Node, n.Error))
@@ -110,6 +130,9 @@ func describeChange(c *config.Change) string {
 	case "remove":
 		line = strings.TrimSuffix("- "+c.Key+": "+c.Old, ": ")
 	default:
+		if line = "~ " + c.Key + ": the content of " + c.New; c.Old == c.New && c.Lines != nil {
+			break
+		}
 		line = fmt.Sprintf("~ %s: %s -> %s", c.Key, cmp.Or(c.Old, "(unset)"), cmp.Or(c.New, "(unset)"))
 	}
 	if c.Restart {
@@ -125,7 +148,7 @@ func (a *configChangeCommand) readFile(args []string) error {
 		a.change.Own = true
 		return nil
 	}
-	settings, err := config.LoadDocument(config.Source{File: args[0]})
+	settings, contents, err := config.LoadDocument(config.Source{File: args[0]})
 	if err != nil {
 		return err
 	}
@@ -133,12 +156,12 @@ func (a *configChangeCommand) readFile(args []string) error {
 	for key, value := range settings {
 		a.change.Settings[key] = json.RawMessage(value)
 	}
-	return a.attachFiles(settings)
+	return a.attachFiles(settings, contents)
 }
 
 // attachFiles adds the content of the password file and the ACL file that the settings name.
-func (a *configChangeCommand) attachFiles(settings config.Document) error {
-	content, err := configuration.ReadContent(settings)
+func (a *configChangeCommand) attachFiles(settings config.Document, contents map[string]string) error {
+	content, err := configuration.ReadContent(settings, contents)
 	if f, ok := content.Files[configuration.UsersKey]; ok {
 		a.change.Users = &f.Text
 	}
@@ -157,9 +180,12 @@ the ACL rules that it names. Settings that the file omits return to their defaul
 node settings are ignored. Without FILE, the node at the --admin address uses its own file,
 variables and flags.
 
-Every node validates the change first. Either all of it is applied, or nothing. The command asks
-before it drops messages, removes all users or rules, or turns off an access check.`,
-		Example: "  millrace config apply millrace.yaml\n  millrace config apply millrace.yaml --yes -m 'raise the limits'",
+Every node validates the change first. Either all of it is applied, or nothing. Each node also
+reads its secrets again.
+
+The command asks unless the change is known to be harmless. In a script, pass --confirm-risks to
+confirm everything but a loss of messages.`,
+		Example: "  millrace config apply millrace.yaml\n  millrace config apply millrace.yaml --confirm-risks -m 'raise the limits'",
 	}, a.readFile)
 }
 
@@ -209,7 +235,7 @@ its file has it too. What the file of a standalone node sets cannot be changed.`
 			}
 			a.change.Set[key] = value
 		}
-		return a.attachFiles(given)
+		return a.attachFiles(given, nil)
 	})
 }
 
@@ -288,7 +314,11 @@ func configExportCommand() *cobra.Command {
 	return q.bind(&cobra.Command{
 		Use: "export [VERSION]", Short: "Print the cluster settings as YAML", Args: argRange(0, 1),
 		Long: `Print the cluster settings that were given explicitly, in the format of "millrace config apply".
-Secrets are masked unless they are references, such as ${env:NAME}.`,
+Applying the output changes nothing.
+
+The output includes the ACL rules and the password file, so it contains password hashes. Secrets
+are masked unless they are references, such as ${env:NAME}. A masked secret keeps its current value
+when you apply it. Users from the admin API are not cluster settings, and are not included.`,
 		Example: "  millrace config export > millrace.yaml",
 	}, func(args []string) error {
 		number, err := parseConfigVersion(cmp.Or(cmp.Or(args...), "0"))
@@ -299,6 +329,9 @@ Secrets are masked unless they are references, such as ${env:NAME}.`,
 		if err := q.call(q.ctx, http.MethodGet, fmt.Sprint(configPath, "/export?version=", number), nil, &export); err != nil {
 			return err
 		}
-		return q.printResult(export, "# Version %d of the cluster settings\n%s", export.Version, strings.TrimSuffix(export.Text, "\n"))
+		if export.HasHashes {
+			fmt.Fprintln(os.Stderr, "warning: the export contains password hashes; store it securely")
+		}
+		return q.printResult(export, "%s", strings.TrimSuffix(export.Text, "\n"))
 	})
 }

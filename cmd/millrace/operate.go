@@ -39,7 +39,7 @@ func (a *adminFlags) warnIfPartial(missing []string) {
 func reloadCommand() *cobra.Command {
 	var q adminCommand
 	var node string
-	var all bool
+	var all, ignoresEdits bool
 	c := q.bind(&cobra.Command{
 		Use:   "reload",
 		Short: "Reload the configuration, users and certificates of a running node",
@@ -57,10 +57,7 @@ previous settings.`,
 		Args:    argRange(0, 0),
 	}, func([]string) error {
 		var r admin.Reloaded
-		path := withNode("/api/v1/reload", node)
-		if all {
-			path = withNode("/api/v1/reload?all=true", node)
-		}
+		path := withNode(fmt.Sprintf("/api/v1/reload?all=%t&ignore_edits=%t", all, ignoresEdits), node)
 		if err := q.call(q.ctx, http.MethodPost, path, nil, &r); err != nil {
 			return err
 		}
@@ -73,12 +70,13 @@ previous settings.`,
 		case "unapplied":
 			return errors.New(`a reload does not change the cluster settings; run "millrace config apply"`)
 		case "incomplete":
-			return errors.New("not all nodes have reloaded their configuration")
+			return errors.New("not all nodes have reloaded their whole configuration")
 		}
 		return nil
 	})
 	c.Flags().StringVar(&node, "node", "", "reload this `node` instead of the node at the --admin address")
 	c.Flags().BoolVar(&all, "all", false, "reload all nodes of the cluster")
+	c.Flags().BoolVar(&ignoresEdits, "ignore-edits", false, "stop reporting the current edits of cluster settings, without applying them")
 	return c
 }
 
@@ -100,6 +98,12 @@ func describeReload(r *admin.Reloaded) string {
 		}
 		if len(n.Unapplied) > 0 {
 			lines = append(lines, n.Node+": not applied: "+strings.Join(n.Unapplied, ", "))
+		}
+		if n.Invalid != "" {
+			lines = append(lines, n.Node+": invalid: "+n.Invalid)
+		}
+		if err := n.UnavailableError(); err != nil {
+			lines = append(lines, n.Node+": unavailable: "+err.Error())
 		}
 	}
 	for _, name := range r.Missing {

@@ -55,6 +55,7 @@ that require a restart. In a cluster, the settings that all nodes share change o
 			signal.Notify(signals, os.Interrupt, syscall.SIGTERM, syscall.SIGHUP)
 			defer signal.Stop(signals)
 			signal.Ignore(syscall.SIGPIPE) // keep serving if the log reader exits
+			s.isForNode = true
 			return serve(c.Context(), s.load, c.ErrOrStderr(), signals)
 		},
 	}

@@ -61,6 +61,8 @@ type jwtAuth struct {
 	parser *jwt.Parser
 	log    *slog.Logger
 
+	isUnavailable bool // it has no keys
+
 	keyFile string // contents of the file that o.Keys names, if any
 	// generation differs between jwtAuth values, and changes when a key is withdrawn from a remote
 	// JWK Set. A token that was verified in the current generation need not be verified again.

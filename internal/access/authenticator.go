@@ -58,6 +58,10 @@ type LoginOptions struct {
 	Order []string
 	// External reports that an embedding program also checks clients; see LoginExternal.
 	External bool
+	// Unavailable holds the features whose secrets or files cannot be used, such as
+	// config.FeatureJWT, each with the reason. They fail like a service that is down; see
+	// unavailable.go.
+	Unavailable map[string]error
 }
 
 // Authenticator authenticates clients. It is safe for concurrent use.
@@ -81,6 +85,7 @@ type loginMethods struct {
 	o        LoginOptions
 	methods  []loginMethod // tried in this order
 	revoked  revocationList
+	lacksCRL bool     // the revocation lists could not be read
 	tokens   *jwtAuth // the JWT method, which is also in methods; nil if not configured
 	bindings bindings
 
@@ -146,14 +151,15 @@ func (aut *Authenticator) Close() {
 func (aut *Authenticator) Reload(o LoginOptions) error {
 	aut.reload.Lock()
 	defer aut.reload.Unlock()
-	w, err := &loginMethods{o: o}, error(nil)
-	if w.revoked, err = readRevoked(o.Revoked, o.ClientCAs, aut.log); err != nil {
+	w, old := &loginMethods{o: o}, cmp.Or(aut.current.Load(), new(loginMethods))
+	err := w.loadRevoked(old, aut.log)
+	if err != nil {
 		return err
 	}
 	if w.bindings, err = parseBindings(&o); err != nil {
 		return err
 	}
-	if err = w.openSources(aut.answers, cmp.Or(aut.current.Load(), new(loginMethods))); err != nil {
+	if err = w.openSources(aut.answers, old); err != nil {
 		return err
 	}
 	return aut.install(w)
@@ -162,15 +168,15 @@ func (aut *Authenticator) Reload(o LoginOptions) error {
 // openSources creates the external sources, or takes them from old if they are unchanged.
 func (m *loginMethods) openSources(cache *answerCache, old *loginMethods) error {
 	var errs [3]error
-	m.service, errs[0] = openHTTPService("access.http", m.o.Callout, atLogin|ofPassword, cache, old.service)
+	m.service, errs[0] = m.openService(config.FeatureHTTP, m.o.Callout, loginScope, cache, old.service)
 	if m.service != nil {
 		m.remotes = append(m.remotes, m.service.remote)
 	}
-	m.authorizer, errs[1] = openHTTPService("access.authorization.http", m.o.Authorizer, afterLogin|ofOperation|ofAcc, cache, old.authorizer)
+	m.authorizer, errs[1] = m.openService(config.FeatureHTTPAuthorization, m.o.Authorizer, authorizationScope, cache, old.authorizer)
 	if m.authorizer != nil {
 		m.remotes = append(m.remotes, m.authorizer.remote)
 	}
-	m.database, errs[2] = openDatabase(m.o.PostgreSQL, cache, old.database)
+	m.database, errs[2] = m.openDatabase(cache, old.database)
 	if m.database != nil {
 		m.remotes = append(m.remotes, m.database.remote)
 	}
@@ -244,7 +250,9 @@ func (aut *Authenticator) newMethod(name string, w *loginMethods, hasUsers bool)
 	case name == "certificate" && w.o.CertificateUser != "":
 		return &certificateAuth{certificateFields[w.o.CertificateUser]}, nil
 	case name == "jwt" && (w.o.Token.Secret != "" || w.o.Token.Keys != ""):
-		if w.tokens == nil && old != nil && old.tokens.renew(w.o.Token) {
+		if why := w.o.Unavailable[config.FeatureJWT]; w.tokens == nil && why != nil {
+			w.tokens = replaceUnavailableJWT(w.o.Token, why, old, aut.log)
+		} else if w.tokens == nil && old != nil && old.tokens.renew(w.o.Token) {
 			w.tokens = old.tokens
 		} else if w.tokens == nil {
 			w.tokens, err = newJWTAuth(w.o.Token, aut.log)
@@ -262,16 +270,6 @@ func (aut *Authenticator) newMethod(name string, w *loginMethods, hasUsers bool)
 
 // DefaultOrder returns the names of all authentication methods, fastest first.
 func DefaultOrder() []string { return []string{"certificate", "jwt", "users", "postgresql", "http"} }
-
-// Check validates the options and the files that they name.
-func (o LoginOptions) Check() error {
-	if strings.Contains(o.Token.Keys, "://") {
-		o.Token = JWTOptions{} // validation does not fetch remote keys
-	}
-	l, err := OpenLogins(o, slog.New(slog.DiscardHandler))
-	l.Close()
-	return err
-}
 
 // HasUsers reports whether there is a password file, or the API has ever created a user.
 func (aut *Authenticator) HasUsers() bool {
@@ -326,8 +324,8 @@ func (aut *Authenticator) Login(ctx context.Context, p *ClientIdentity, password
 // tryMethods stops there instead, and its known result is false.
 func (aut *Authenticator) tryMethods(p *ClientIdentity, password []byte, ask func(loginMethod, PasswordAttempt) (loginVerdict, error)) (known bool, err error) {
 	w := aut.current.Load()
-	if w.revoked.coversAll(p.Chains) {
-		return true, errRevoked
+	if err := w.checkRevoked(p); err != nil {
+		return true, err
 	}
 	var try PasswordAttempt
 	if password != nil && len(w.methods) > 0 {

@@ -34,8 +34,8 @@ var (
 // applied to a forwarded identity. The node that has the client's socket must review it too.
 func (aut *Authenticator) Review(p *ClientIdentity) (*ClientIdentity, error) {
 	w := aut.current.Load()
-	if w.revoked.coversAll(p.Chains) {
-		return nil, errRevoked
+	if err := w.checkRevoked(p); err != nil {
+		return nil, err
 	}
 	u, err := aut.passwords.review(p.User, p.ClientID, p.Method.usesPasswordFile())
 	if err == nil && !p.Forwarded && !p.IsExempt() {

@@ -125,10 +125,11 @@ func (c *answerCache) resize(size int) {
 // remote limits, shares and caches the requests to one external source, and tracks its failures. It
 // is safe for concurrent use.
 type remote struct {
-	setting string // names the source in errors, metrics and alarms
-	salt    string // keeps its keys apart from those of other sources and earlier settings
-	cache   *answerCache
-	timeout time.Duration
+	setting     string // names the source in errors, metrics and alarms
+	salt        string // keeps its keys apart from those of other sources and earlier settings
+	cache       *answerCache
+	timeout     time.Duration
+	unavailable error // if it is not nil, every request fails with it
 	// slots serves the tenants in turn, and the addresses of clients whose tenant is not known.
 	slots       *fairshare.Semaphore
 	concurrency int
@@ -209,7 +210,9 @@ func (r *remote) perform(key requestKey, user string, from netip.Addr, ttl time.
 	defer cancel()
 	r.requests.Add(1)
 	a = &answer{from: r, generation: r.cache.generation.Load()}
-	a.value, a.weight, err = request(ctx)
+	if err = r.unavailable; err == nil {
+		a.value, a.weight, err = request(ctx)
+	}
 	fault, isFault := errors.AsType[requestFault](err)
 	if fault.inUserData {
 		r.cache.log.Warn("invalid data for one user in an access source", "source", r.setting, "user", user, "error", err)

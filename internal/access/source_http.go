@@ -25,6 +25,7 @@ import (
 	"golang.org/x/net/http/httpguts"
 
 	"github.com/millrace-mq/millrace/internal/config"
+	"github.com/millrace-mq/millrace/internal/platform/secrets"
 )
 
 // HTTPAuthOptions configure the requests to an HTTP service for authentication or authorization.
@@ -160,6 +161,7 @@ func readSecret(file string) (string, error) {
 	text, err := os.ReadFile(file)
 	line, _, _ := strings.Cut(string(text), "\n")
 	line = strings.TrimSuffix(line, "\r")
+	secrets.Register(file, line)
 	if err == nil && strings.TrimSpace(line) == "" {
 		err = fmt.Errorf("%s is empty; write the secret to its first line", file)
 	}

@@ -34,6 +34,10 @@ func (c *Config) requireListener(ps *errorCollector) {
 
 // check reports out-of-range values and settings that contradict each other.
 func (c *Config) check(ps *errorCollector) {
+	before := len(ps.all)
+	defer func() {
+		ps.all = append(ps.all[:before], slices.DeleteFunc(ps.all[before:], func(e *Error) bool { return c.isUnresolved(e.Key) })...)
+	}()
 	checkBounds(ps, "", reflect.ValueOf(c).Elem())
 	names := c.ListenerNames()
 	for _, name := range names {

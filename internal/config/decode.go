@@ -43,6 +43,9 @@ func decode(c *Config, source string, text []byte, ps *errorCollector) {
 		d.addAt(d.originOf(n), "", "not a Millrace configuration: expected YAML sections such as \"limits:\"; run `millrace config print --defaults` for an example")
 		return
 	}
+	if isNull(resolveAlias(document.Content[0])) {
+		return
+	}
 	d.decodeSection(document.Content[0], reflect.ValueOf(c).Elem(), "")
 }
 
@@ -122,6 +125,10 @@ func (d *decoder) decodeSection(n *yaml.Node, v reflect.Value, path string) {
 	// section.
 	var entries []func()
 	d.forEachPair(n, path, func(key string, at, value *yaml.Node) {
+		if path == "" && key == contentsKey {
+			d.decodeContents(value)
+			return
+		}
 		for _, f := range known {
 			if f.key == key {
 				d.setOrigin(joinKey(path, key), d.originOf(at))
@@ -131,7 +138,7 @@ func (d *decoder) decodeSection(n *yaml.Node, v reflect.Value, path string) {
 				}
 				before := len(d.all)
 				d.decodeField(value, f, joinKey(path, key))
-				if reason := f.givenProblem(); reason != "" && len(d.all) == before {
+				if reason := f.givenProblem(); reason != "" && len(d.all) == before && !(d.allowsMasked && f.isMasked()) {
 					d.addAt(d.originOf(at), joinKey(path, key), reason)
 				}
 				return

@@ -1,10 +1,8 @@
 package config
 
 import (
-	"bufio"
 	"encoding/json"
 	"fmt"
-	"io"
 	"maps"
 	"reflect"
 	"slices"
@@ -128,7 +126,7 @@ func (d Document) Unresolved() *Config { return d.decode(newErrorCollector()) }
 
 // With returns the node settings of c together with the cluster settings of d. It resolves the
 // references of d on this machine, and validates the result. The error joins one *Error for each
-// problem.
+// problem, except for those of ListUnresolved.
 func (c *Config) With(d Document) (*Config, error) {
 	ps := newErrorCollector()
 	whole := d.decode(ps)
@@ -213,13 +211,6 @@ func isWithin(key, section string) bool {
 	return ok
 }
 
-// WriteYAML writes d in the format that Load reads. Secrets that are not references are masked.
-func (d Document) WriteYAML(w io.Writer) error {
-	p := &yamlPrinter{w: bufio.NewWriter(w), only: d}
-	p.section(reflect.ValueOf(d.Unresolved()).Elem(), "", 0)
-	return p.w.Flush()
-}
-
 // includes reports whether d has the key, or a key within it.
 func (d Document) includes(key string) bool {
 	for other := range d {
@@ -233,43 +224,46 @@ func (d Document) includes(key string) bool {
 // A Change is a difference in one cluster setting, or an entry that is added or removed. Its values
 // are for display, and have their secrets masked.
 type Change struct {
-	Key     string `json:"key"`
-	Action  string `json:"action" enum:"add,change,remove"`
-	Old     string `json:"old,omitempty"`
-	New     string `json:"new,omitempty"`
-	Restart bool   `json:"restart,omitempty" doc:"Whether the change takes effect only when a node restarts."`
+	Key     string   `json:"key"`
+	Action  string   `json:"action" enum:"add,change,remove"`
+	Old     string   `json:"old,omitempty"`
+	New     string   `json:"new,omitempty"`
+	Restart bool     `json:"restart,omitempty" doc:"Whether the change takes effect only when a node restarts."`
+	Lines   []string `json:"lines,omitempty" doc:"The ACL rules or usernames that change. Each begins with + (added), - (removed) or ~ (changed)."`
+}
+
+// listFields returns all cluster settings and entries with their values in d, by key.
+func (d Document) listFields() map[string]schemaField {
+	all := map[string]schemaField{}
+	d.Unresolved().walk(func(key string, f schemaField, _ reflect.Value) {
+		if f.isOfCluster {
+			all[key] = f
+		}
+	})
+	return all
 }
 
 // Diff returns the changes from d to next, sorted by key. They include the settings that a declared
 // queue inherits. For an entry that is added or removed, they include only the given settings.
 func (d Document) Diff(next Document) (all []Change) {
-	list := func(d Document) map[string]schemaField {
-		settings := map[string]schemaField{}
-		d.Unresolved().walk(func(key string, f schemaField, _ reflect.Value) {
-			if f.isOfCluster {
-				settings[key] = f
-			}
-		})
-		return settings
-	}
 	show := func(f schemaField) string {
 		if f.value.Kind() == reflect.Struct {
 			return ""
 		}
 		return maskValue(f)
 	}
-	before, after := list(d), list(next)
+	before, after := d.listFields(), next.listFields()
 	for key, f := range before {
 		switch to, stays := after[key]; {
 		case !stays && d[key] != "":
-			all = append(all, Change{key, "remove", show(f), "", !f.isReloadable})
+			all = append(all, Change{key, "remove", show(f), "", !f.isReloadable, nil})
 		case stays && f.value.Kind() != reflect.Struct && !equalValues(f.value, to.value):
-			all = append(all, Change{key, "change", show(f), show(to), !f.isReloadable})
+			all = append(all, Change{key, "change", show(f), show(to), !f.isReloadable, nil})
 		}
 	}
 	for key, f := range after {
 		if _, existed := before[key]; !existed && next[key] != "" {
-			all = append(all, Change{key, "add", "", show(f), !f.isReloadable})
+			all = append(all, Change{key, "add", "", show(f), !f.isReloadable, nil})
 		}
 	}
 	slices.SortFunc(all, func(a, b Change) int { return strings.Compare(a.Key, b.Key) })

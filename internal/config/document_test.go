@@ -40,7 +40,7 @@ func TestEmptyValues(t *testing.T) {
 			sources["variable of a file"] = Source{Env: []string{envVariable(key) + "_FILE="}}
 		}
 		for name, src := range sources {
-			_, err := LoadDocument(src)
+			_, _, err := LoadDocument(src)
 			if isRejected := err != nil && strings.Contains(err.Error(), key+": "); !f.allowsEmpty() && !isRejected {
 				t.Errorf("%s: an empty %s gives %v", key, name, err)
 			} else if f.allowsEmpty() && name == "variable" && err != nil {
@@ -92,17 +92,17 @@ func TestDocumentHasTheGivenClusterSettings(t *testing.T) {
 	}
 
 	var exported bytes.Buffer
-	if err := d.WriteYAML(&exported); err != nil || strings.Contains(exported.String(), "secret-path") {
+	if err := d.WriteYAML(&exported, nil); err != nil || strings.Contains(exported.String(), "secret-path") {
 		t.Fatal(err, exported.String())
 	}
-	again, err := LoadDocument(Source{File: writeTemporary(t, "b.yaml", strings.Replace(exported.String(), hidden, "secret-path", 1))})
+	again, _, err := LoadDocument(Source{File: writeTemporary(t, "b.yaml", strings.Replace(exported.String(), hidden, "secret-path", 1))})
 	if err != nil || !maps.Equal(again, d) {
 		t.Errorf("the export gives %v, %v", again, err)
 	}
 }
 
 func TestDocumentChanges(t *testing.T) {
-	before, err := LoadDocument(Source{File: writeTemporary(t, "a.yaml", clusterExample)})
+	before, _, err := LoadDocument(Source{File: writeTemporary(t, "a.yaml", clusterExample)})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -114,15 +114,15 @@ func TestDocumentChanges(t *testing.T) {
 		}
 	}
 	want := []Change{
-		{"history.max_age", "change", "1d", "1h", true},
-		{"queues.declared.orders", "remove", "", "", false},
-		{"queues.declared.orders.max_depth", "remove", "7", "", false},
-		{"queues.declared.plain.max_age", "change", "1h", "3h", false},
-		{"queues.defaults.max_age", "change", "1h", "3h", false},
-		{"quotas.all", "add", "", "", false},
-		{"quotas.all.client.message_rate", "add", "", "5", false},
+		{"history.max_age", "change", "1d", "1h", true, nil},
+		{"queues.declared.orders", "remove", "", "", false, nil},
+		{"queues.declared.orders.max_depth", "remove", "7", "", false, nil},
+		{"queues.declared.plain.max_age", "change", "1h", "3h", false, nil},
+		{"queues.defaults.max_age", "change", "1h", "3h", false, nil},
+		{"quotas.all", "add", "", "", false, nil},
+		{"quotas.all.client.message_rate", "add", "", "5", false, nil},
 	}
-	if got := before.Diff(d); !slices.Equal(got, want) {
+	if got := before.Diff(d); !reflect.DeepEqual(got, want) {
 		t.Errorf("got %v", got)
 	}
 	for key, want := range map[string]string{"node.name": "each node", "limits.max_inflite": "max_inflight", "queues.declared.a.max_dept": "max_depth", "limits": "section"} {

@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+
+	"github.com/millrace-mq/millrace/internal/platform/secrets"
 )
 
 // Error describes one problem in the configuration.
@@ -15,6 +17,8 @@ type Error struct {
 	Line   int    // line in the file; 0 if the source is not a file
 	Key    string // section.key; empty if the error concerns the whole file
 	Reason string // description of the problem, with the accepted values or the fix
+
+	isUnresolved bool // the value is a reference to something that is missing
 }
 
 func (e *Error) Error() string {
@@ -42,10 +46,9 @@ type settingOrigin struct {
 // errorCollector collects configuration errors. It records the origin of each setting so that
 // errors can include it.
 type errorCollector struct {
-	all     []*Error
-	origins map[string]settingOrigin
-	// secrets holds pairs of a resolved value and its reference, which an error shows instead.
-	secrets []string
+	all          []*Error
+	origins      map[string]settingOrigin
+	allowsMasked bool // see LoadDocument
 }
 
 func newErrorCollector() *errorCollector { return &errorCollector{origins: map[string]settingOrigin{}} }
@@ -61,13 +64,7 @@ func (c *errorCollector) isPresent(key string) bool {
 
 // addAt records an error for key at the origin p.
 func (c *errorCollector) addAt(p settingOrigin, key, reason string) {
-	for pair := range slices.Chunk(c.secrets, 2) {
-		const minSecret = 6 // a shorter text would also match ordinary words
-		if len(pair[0]) >= minSecret {
-			reason = strings.ReplaceAll(reason, pair[0], pair[1])
-		}
-	}
-	c.all = append(c.all, &Error{p.source, p.line, key, reason})
+	c.all = append(c.all, &Error{Source: p.source, Line: p.line, Key: key, Reason: secrets.Mask(reason)})
 }
 
 // add records an error for key. The error gets the origin of key or, if key has none, of the

@@ -115,16 +115,22 @@ const errEmptyValue = "the value is empty; give a value, or remove the setting"
 // givenProblem returns the reason why a value that a file, a variable or a flag has just set is not
 // usable, or "".
 func (f schemaField) givenProblem() string {
-	switch f.value.Interface().(type) {
-	case Secret, URL, SecretPairs:
-		if strings.Contains(format(f.value), hidden) {
-			return hidden + " is the placeholder for a masked secret; replace it with the real value, or with a reference such as ${file:PATH}"
-		}
+	if f.isMasked() {
+		return hidden + " is the placeholder for a masked secret; replace it with the real value, or with a reference such as ${file:PATH}"
 	}
 	if f.isEmptyText() && !f.allowsEmpty() {
 		return errEmptyValue
 	}
 	return ""
+}
+
+// isMasked reports whether the setting contains the placeholder for a secret.
+func (f schemaField) isMasked() bool {
+	switch f.value.Interface().(type) {
+	case Secret, URL, SecretPairs:
+		return strings.Contains(format(f.value), hidden)
+	}
+	return false
 }
 
 func keys(v reflect.Value) []string {

@@ -28,32 +28,55 @@ type Flag struct {
 // Load applies src to the defaults, validates the result and returns it. The error joins one *Error
 // for each problem, unless the file cannot be read.
 func Load(src Source) (*Config, error) {
-	c, ps, err := src.read()
+	ps := newErrorCollector()
+	c, err := src.read(ps)
 	if err != nil {
 		return nil, err
 	}
 	return c.finish(ps)
 }
 
-// LoadDocument returns the cluster settings of src. Unlike Load, it resolves no references, and
-// checks only that each value has the right type.
-func LoadDocument(src Source) (Document, error) {
-	c, ps, err := src.read()
+// LoadForNode is like Load, but tolerates what may not concern a node. Those are the errors of
+// ListUnresolved and, if cluster.address is set, all errors in the cluster settings.
+// ValidateByScope returns the latter.
+func LoadForNode(src Source) (*Config, error) {
+	ps := newErrorCollector()
+	c, err := src.read(ps)
 	if err != nil {
 		return nil, err
 	}
+	c.completeAndCheck(ps)
+	if c.invalid = ps.takeClusterErrors(); len(ps.all) == 0 && (c.Cluster.Address != "" || c.invalid == nil) {
+		return c, nil
+	}
+	ps.all = slices.Concat(ps.all, c.invalid, c.unresolved)
+	return nil, ps.err()
+}
+
+// LoadDocument returns the cluster settings of src, and the result of Config.FileContents.
+// Unlike Load, it resolves no references, accepts masked secrets, and checks only that each value
+// has the right type. An empty file is an error.
+func LoadDocument(src Source) (Document, map[string]string, error) {
+	ps := newErrorCollector()
+	ps.allowsMasked = true
+	c, err := src.read(ps)
+	if err != nil {
+		return nil, nil, err
+	} else if src.File != "" && len(ps.all) == 0 && !ps.isPresent("") {
+		return nil, nil, fmt.Errorf("%s is empty; restore its content, or write {} to reset all cluster settings", src.File)
+	}
 	c.inheritQueueDefaults(ps)
 	c.recordGiven(ps)
-	return c.Document(), ps.err()
+	return c.Document(), c.contents, ps.err()
 }
 
 // read applies the sources to the defaults.
-func (src Source) read() (*Config, *errorCollector, error) {
-	c, ps := Default(), newErrorCollector()
+func (src Source) read(ps *errorCollector) (*Config, error) {
+	c := Default()
 	if src.File != "" {
 		text, err := os.ReadFile(src.File)
 		if err != nil {
-			return nil, nil, err // the error includes the file name
+			return nil, err // the error includes the file name
 		}
 		decode(c, src.File, text, ps)
 	}
@@ -69,7 +92,7 @@ func (src Source) read() (*Config, *errorCollector, error) {
 		}
 		return os.Getenv(name)
 	}
-	return c, ps, nil
+	return c, nil
 }
 
 // Parse returns the settings from the defaults and the YAML in text. name identifies the text in
@@ -82,16 +105,21 @@ func Parse(name string, text []byte) (*Config, error) {
 
 // finish completes and validates settings that have been read.
 func (c *Config) finish(ps *errorCollector) (*Config, error) {
+	c.completeAndCheck(ps)
+	ps.all = append(ps.all, c.unresolved...)
+	if err := ps.err(); err != nil {
+		return nil, err
+	}
+	return c, nil
+}
+
+func (c *Config) completeAndCheck(ps *errorCollector) {
 	c.inheritQueueDefaults(ps)
 	c.complete()
 	c.recordGiven(ps)
 	c.resolve(ps)
 	c.check(ps)
 	c.requireListener(ps)
-	if err := ps.err(); err != nil {
-		return nil, err
-	}
-	return c, nil
 }
 
 // Completed returns a copy of c with derived defaults filled in, such as listener addresses and the

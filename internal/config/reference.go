@@ -6,10 +6,10 @@ import (
 	"path/filepath"
 	"reflect"
 	"regexp"
-	"strconv"
 	"strings"
 
 	"github.com/millrace-mq/millrace/internal/platform/pgurl"
+	"github.com/millrace-mq/millrace/internal/platform/secrets"
 )
 
 // referenceSyntax matches the value of a secret or URL that each node resolves.
@@ -32,7 +32,8 @@ func (f schemaField) mayBeReference() bool {
 	return f.value.Type() == typeSecret || f.value.Type() == typeURL
 }
 
-// resolve replaces each reference in c with the content of its variable or file.
+// resolve replaces each reference in c with the content of its variable or file. See ListUnresolved
+// for the errors that it does not add to ps.
 func (c *Config) resolve(ps *errorCollector) {
 	var found []string
 	c.walk(func(key string, f schemaField, _ reflect.Value) {
@@ -46,16 +47,18 @@ func (c *Config) resolve(ps *errorCollector) {
 		value, err := c.readReference(referenceSyntax.FindStringSubmatch(reference))
 		if err != nil {
 			ps.add(key, err.Error())
+			ps.all[len(ps.all)-1].isUnresolved = true
 			continue
 		}
 		f.value.SetString(value)
-		ps.secrets = append(ps.secrets, strconv.Quote(value), reference, value, reference)
+		secrets.Register(reference, value)
 		if reason := f.givenProblem(); reason != "" {
 			ps.add(key, reason)
 		}
 		store()
 		c.given[key] = givenSetting{reference, digestOf(key, f.value)}
 	}
+	c.setAsideUnresolved(ps)
 }
 
 func (c *Config) readReference(match []string) (string, error) {

@@ -14,7 +14,7 @@ import (
 func (c *Config) Reloaded(next *Config) (now *Config, taken, restart []string) {
 	whole := *c
 	reloadSection(reflect.ValueOf(&whole).Elem(), reflect.ValueOf(next).Elem(), "", &taken, &restart)
-	whole.given, whole.lookUp = next.given, next.lookUp
+	whole.given, whole.lookUp, whole.unresolved = next.given, next.lookUp, next.unresolved
 	return &whole, taken, restart
 }
 

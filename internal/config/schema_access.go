@@ -233,7 +233,8 @@ type HTTPAuthorization struct {
 // PostgreSQLAccess holds the settings of the access.postgresql section.
 type PostgreSQLAccess struct {
 	// Connection URL, such as postgres://millrace@db.example.com/iot?sslmode=verify-full. Its
-	// parameters are listed in docs/integrations/postgresql.md. Unset: PostgreSQL is not used for access control.
+	// parameters are listed in docs/integrations/postgresql.md. Unset: PostgreSQL is not used for
+	// access control.
 	URL URL `yaml:"url" reload:"yes"`
 
 	// File whose first line is the password of the database user. Reloaded on SIGHUP.

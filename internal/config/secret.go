@@ -6,10 +6,12 @@ import (
 	"reflect"
 	"regexp"
 	"strings"
+
+	"github.com/millrace-mq/millrace/internal/platform/secrets"
 )
 
 // hidden is printed in place of a secret.
-const hidden = "<hidden>"
+const hidden = secrets.Hidden
 
 // Secret is a token, password or key. The packages fmt and log/slog, and encoders such as JSON and
 // YAML, print it masked. Convert it to a string to use its value.
@@ -54,6 +56,9 @@ func (u URL) String() string {
 	}
 	return hidden
 }
+
+// IsReference reports whether u is a reference that has not been resolved.
+func (u URL) IsReference() bool { return referenceSyntax.MatchString(string(u)) }
 
 // Format implements fmt.Formatter. It masks u for every verb.
 func (u URL) Format(f fmt.State, verb rune) { formatMasked(f, verb, u) }
@@ -110,4 +115,19 @@ func readSecretFile(path string) (string, error) {
 		return "", fmt.Errorf("%s is empty; write the secret to the file, or remove the reference to it", path)
 	}
 	return strings.TrimRight(string(text), "\r\n"), nil
+}
+
+// RegisterSecrets makes package secrets mask the secrets of c. Resolving a reference does so too.
+func (c *Config) RegisterSecrets() {
+	c.walk(func(key string, f schemaField, _ reflect.Value) {
+		if pairs, ok := f.value.Interface().(SecretPairs); ok {
+			for i, item := range pairs {
+				if secretName.MatchString(item) && !strings.Contains(item, "${") {
+					secrets.Register(fmt.Sprint(key, i), item[len(pairName.FindString(item)):])
+				}
+			}
+		} else if f.mayBeReference() && maskValue(f) != f.value.String() {
+			secrets.Register(key, f.value.String())
+		}
+	})
 }

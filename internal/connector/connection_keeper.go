@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/platform/clock"
+	"github.com/millrace-mq/millrace/internal/platform/secrets"
 	"github.com/millrace-mq/millrace/internal/queues"
 )
 
@@ -149,7 +150,7 @@ func (k *connectionKeeper) recordFailure(err error) {
 	if first {
 		k.state = ConnectionState{Since: time.Now()}
 	}
-	k.state.Sends, k.state.Up, k.state.Error = true, false, err.Error()
+	k.state.Sends, k.state.Up, k.state.Error = true, false, secrets.Mask(err.Error())
 	k.state.Retries++
 	k.stateMu.Unlock()
 	if first {

@@ -20,6 +20,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/platform/pgurl"
+	"github.com/millrace-mq/millrace/internal/platform/secrets"
 	"github.com/millrace-mq/millrace/internal/platform/wake"
 	"github.com/millrace-mq/millrace/internal/protocol/drop"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
@@ -463,41 +464,41 @@ func readSecret(file string) (string, error) {
 	text, err := os.ReadFile(file)
 	line, _, _ := strings.Cut(string(text), "\n")
 	line = strings.TrimSuffix(line, "\r")
+	secrets.Register(file, line)
 	if err == nil && strings.TrimSpace(line) == "" {
 		err = fmt.Errorf("%s: the first line is empty; it must contain the password or secret", file)
 	}
 	return line, err
 }
 
-// CheckFiles returns an error for each secret or certificate file of the connectors that is
-// missing, unreadable or empty.
-func CheckFiles(all map[string]config.Connector) error {
+// CheckFiles returns an error for each secret or certificate file of a connector that is missing,
+// unreadable or empty.
+func CheckFiles(name string, k config.Connector) error {
 	var errs []error
-	for _, name := range slices.Sorted(maps.Keys(all)) {
-		c := &connector{o: all[name]}
-		check := func(setting, file string) {
-			if file == "" {
-				return
-			}
-			if _, err := readSecret(file); err != nil {
-				errs = append(errs, fmt.Errorf("connectors.%s.%s: %w", name, setting, err))
-			}
-		}
-		check("password_file", c.o.PasswordFile)
-		check("secret_file", c.o.SecretFile)
-		for _, item := range c.o.HeaderFiles {
-			_, file := config.SplitPair(item)
-			check("header_files", file)
-		}
-		if c.o.Kind() == config.KindPostgres {
-			if _, err := pgurl.Parse(string(c.o.URL)); err != nil {
-				errs = append(errs, fmt.Errorf("connectors.%s.url: %w", name, err))
-			}
-		}
-		if _, err := c.tlsConfig(); err != nil {
-			errs = append(errs, fmt.Errorf("connectors.%s.tls: %w", name, err))
+	c := &connector{o: k}
+	report := func(setting string, err error) {
+		if err != nil {
+			errs = append(errs, fmt.Errorf("connectors.%s.%s: %w", name, setting, err))
 		}
 	}
+	check := func(setting, file string) {
+		if file != "" {
+			_, err := readSecret(file)
+			report(setting, err)
+		}
+	}
+	check("password_file", k.PasswordFile)
+	check("secret_file", k.SecretFile)
+	for _, item := range k.HeaderFiles {
+		_, file := config.SplitPair(item)
+		check("header_files", file)
+	}
+	if k.Kind() == config.KindPostgres {
+		_, err := pgurl.Parse(string(k.URL))
+		report("url", err)
+	}
+	_, err := c.tlsConfig()
+	report("tls", err)
 	return errors.Join(errs...)
 }
 

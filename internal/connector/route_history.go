@@ -55,9 +55,14 @@ func isReplacedNow(r routeRecord, previous, current []routeRecord) bool {
 // maxRemovedRoutes limits the records of removed filters. The oldest are deleted first.
 const maxRemovedRoutes = 1000
 
-// listRoutes returns the records for the configured filters.
-func listRoutes(all map[string]config.Connector) (list []routeRecord) {
+// listRoutes returns the records for the configured filters. A connector whose URL is not resolved
+// keeps its old ones, because the syntax of routes depends on the URL.
+func listRoutes(all map[string]config.Connector, old []routeRecord) (list []routeRecord) {
 	for name, k := range all {
+		if k.URL.IsReference() {
+			list = append(list, slices.DeleteFunc(slices.Clone(old), func(r routeRecord) bool { return r.Connector != name || r.Removed != 0 })...)
+			continue
+		}
 		digest := sha256.Sum256(fmt.Appendf(nil, "%q %q", string(k.URL), k.Out))
 		list = append(list, routeRecord{Connector: name, Filter: hex.EncodeToString(digest[:8]), Summary: true})
 		for _, r := range k.OutRoutes() {
@@ -86,7 +91,8 @@ func decodeRoutes(text []byte) (list []routeRecord) {
 // NextRoutes returns the encoded records of the connectors' filters after a change of the settings
 // at the given node time. previous is its last result, or nil.
 func NextRoutes(previous []byte, all map[string]config.Connector, now int64) []byte {
-	old, current := decodeRoutes(previous), listRoutes(all)
+	old := decodeRoutes(previous)
+	current := listRoutes(all, old)
 	var removed []routeRecord
 	for _, r := range old {
 		at := r.Removed

@@ -23,7 +23,7 @@ import (
 func loginOptions(cfg *config.Config) access.LoginOptions {
 	a, t, c, z := &cfg.Access, &cfg.Access.JWT, &cfg.Access.HTTP, &cfg.Access.Authorization.HTTP
 	o := access.LoginOptions{
-		Anonymous: access.AnonymousPolicy(a.Anonymous), Revoked: a.CRL, Order: a.Order,
+		Anonymous: access.AnonymousPolicy(a.Anonymous), Revoked: a.CRL, Order: a.Order, Unavailable: cfg.ListUnresolved(),
 		Token: access.JWTOptions{
 			Secret: string(t.Secret), Keys: string(t.Keys), Issuer: t.Issuer, Audience: t.Audience,
 			UserClaim: t.UserClaim, ClientClaim: t.ClientClaim, GroupsClaim: t.GroupsClaim,
@@ -217,8 +217,9 @@ func (a defaultAccess) ImportedRights(p *broker.ClientIdentity) string {
 
 // reload applies new access settings, users and ACL rules. On error, the previous ones stay in
 // effect.
-func (a defaultAccess) reload(cfg *config.Config, source users.Input, set *rules.Set) error {
+func (a defaultAccess) reload(cfg *config.Config, unavailable map[string]error, source users.Input, set *rules.Set) error {
 	o := loginOptions(cfg)
+	o.Unavailable = unavailable
 	o.Users, o.External, o.Callout.Dialer, o.Authorizer.Dialer = source, a.hasExternal, a.dialer, a.dialer
 	if err := a.Reload(o); err != nil {
 		return err

@@ -81,7 +81,7 @@ func TestUsersAndRulesOverTheAdminAPI(t *testing.T) {
 		t.Fatal(err)
 	}
 	r := adminNode(t, func(c *millrace.Config) { c.Access.Users = users })
-	r.want(200, "POST", "/api/v1/config", map[string]any{"set": map[string]string{"access.rules": file}, "rules": "rules: [{allow: subscribe, topics: ['a/#']}]"})
+	r.want(200, "POST", "/api/v1/config", map[string]any{"confirm_risks": true, "set": map[string]string{"access.rules": file}, "rules": "rules: [{allow: subscribe, topics: ['a/#']}]"})
 	const u = "/api/v1/users"
 	r.want(400, "PUT", u+"/anna", `{"groups":["x"]}`, "code=invalid")
 	r.want(204, "PUT", u+"/anna", `{"password":"sesame","groups":["millrace-operator"]}`)
@@ -103,7 +103,7 @@ func TestUsersAndRulesOverTheAdminAPI(t *testing.T) {
 	r.want(200, "GET", "/api/v1/access/test?user=anna&publish=a/b", nil, "allowed=false")
 	r.want(400, "GET", "/api/v1/access/test?user=anna", nil)
 	version := r.want(200, "GET", "/api/v1/access/rules", nil, "path="+file)["version"]
-	change := map[string]any{"text": "rules:\n  - allow: publish\n    topics: [\"a/#\"]\n", "version": version}
+	change := map[string]any{"text": "rules:\n  - allow: publish\n    topics: [\"a/#\"]\n", "version": version, "confirm": true}
 	r.want(400, "PUT", "/api/v1/access/rules", map[string]any{"text": "rules: 7", "version": version}, "code=invalid")
 	r.want(200, "PUT", "/api/v1/access/rules", change)
 	r.want(409, "PUT", "/api/v1/access/rules", change, "code=conflict")
@@ -168,7 +168,7 @@ func TestRulesEndpointHidesPasswordHashes(t *testing.T) {
 		return `{"defaultACLAccess": {"subscribe": ` + access + `}, "clients": [` + users + `], "groups": [], "roles": []}`
 	}
 	r, first := adminNode(t, nil), write(boss+", "+anna, "false")
-	r.want(200, "POST", "/api/v1/config", map[string]any{"set": map[string]string{"access.rules": file, "access.users": file}, "rules": first, "users": first})
+	r.want(200, "POST", "/api/v1/config", map[string]any{"confirm_risks": true, "set": map[string]string{"access.rules": file, "access.users": file}, "rules": first, "users": first})
 	const rules = "/api/v1/access/rules"
 	shown := r.want(200, "GET", rules, nil)
 	text := shown["text"].(string)
@@ -185,7 +185,7 @@ func TestRulesEndpointHidesPasswordHashes(t *testing.T) {
 		return ""
 	}
 	change := func(users string) map[string]any {
-		return map[string]any{"text": write(users, "true"), "version": shown["version"]}
+		return map[string]any{"text": write(users, "true"), "version": shown["version"], "confirm": true}
 	}
 	r.want(400, "PUT", rules, change(`{"username": "eve", "encoded_password": "hidden 9"}`), "code=invalid")
 	r.want(200, "PUT", rules, change(as("anna")+", "+as("boss")))

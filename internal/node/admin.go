@@ -86,10 +86,10 @@ func (n *Node) serveAdmin(cfg *config.Config) {
 func (n *Node) newMonitor(timeline *admin.Timeline) *monitor.Monitor {
 	parts := monitor.Sources{
 		Poller: n.poller, Broker: n.broker, Listeners: n.listeners, Store: n.store, Connectors: n.connectors, Log: n.logs,
-		Routing: n.routing, MemoryLimit: n.memory, StaleCRL: n.staleCRL.Load, Access: n.access.Authenticator, Record: timeline.Record,
+		Routing: n.routing, MemoryLimit: n.memory, StaleCRL: n.findStaleCRL, Access: n.access.Authenticator, Record: timeline.Record,
 		Settings: func() monitor.Settings {
 			s := n.status.Load()
-			return monitor.Settings{RestartRequired: s.RestartRequired, Unapplied: s.Unapplied, Error: s.Error}
+			return monitor.Settings{RestartRequired: s.RestartRequired, Unapplied: s.Unapplied, Error: s.Error, ReloadError: s.ReloadError, Unavailable: s.Unavailable}
 		},
 	}
 	if past := n.history.Load(); past != nil {

@@ -5,8 +5,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/millrace-mq/millrace/internal/access/quota"
 	"github.com/millrace-mq/millrace/internal/broker"
@@ -14,6 +16,8 @@ import (
 	"github.com/millrace-mq/millrace/internal/node/admin"
 	"github.com/millrace-mq/millrace/internal/node/bans"
 	"github.com/millrace-mq/millrace/internal/node/configuration"
+	"github.com/millrace-mq/millrace/internal/platform/secrets"
+	"github.com/millrace-mq/millrace/internal/platform/wake"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
 )
 
@@ -29,7 +33,7 @@ func (n *Node) configure(ctx context.Context) (previousRoutes []byte, err error)
 	own := n.own.Load()
 	n.settings = &configuration.VersionStore{Replicas: n.store.Replicas, Queues: n.store.Queues, IsStandalone: n.routing == nil, HistorySize: n.store.HistorySize()}
 	previousRoutes = n.settings.Read(own).Routes()
-	if err := n.settings.Seed(ctx, own, n.store.Member.ID().Node == 1); err != nil {
+	if err := n.settings.Seed(ctx, own, n.checkProposal); err != nil {
 		return nil, err
 	}
 	if err := n.retireUnusedFiles(own); err != nil {
@@ -46,9 +50,23 @@ func (n *Node) configure(ctx context.Context) (previousRoutes []byte, err error)
 	}
 	if err != nil && !n.settings.IsStandalone {
 		return nil, fmt.Errorf("this node cannot use version %d of the cluster settings: %w", state.Version.Number, err)
+	} else if err != nil {
+		return nil, err
 	}
+	n.reviewEdits(own, false)
 	n.warnIfUnapplied()
-	return previousRoutes, err
+	return previousRoutes, nil
+}
+
+// checkProposal returns an error unless this node can use the settings from its own configuration.
+func (n *Node) checkProposal(p *configuration.Proposal) error {
+	if err := checkChange(p.From.Settings, p.Settings, p.Config); err != nil {
+		return err
+	}
+	if keys := p.From.Settings.ListLiteralSecrets(p.Settings); len(keys) > 0 {
+		n.log.Warn("literal secrets are stored in the data directory and in backups; to avoid that, use a reference such as ${file:PATH}", "settings", keys)
+	}
+	return nil
 }
 
 // applyVersion puts the catalog's current version into effect, together with the node settings of
@@ -82,10 +100,12 @@ func (n *Node) mergeSettings(next *config.Config) (c settingsChange, err error) 
 // settings of state. The caller must hold n.reload.
 func (n *Node) applySettings(ctx context.Context, own *configuration.Own, state *configuration.State, next *config.Config) (admin.ReloadReport, error) {
 	c, err := n.mergeSettings(next)
-	if err == nil {
-		err = n.applyAccess(c.merged, state)
-	}
 	if err != nil {
+		return admin.ReloadReport{}, err
+	}
+	next.RegisterSecrets()
+	unavailable := findUnavailable(c.merged)
+	if err := n.applyAccess(c.merged, unavailable, state); err != nil {
 		return admin.ReloadReport{}, err
 	}
 	cfg, isStarting := c.merged, n.status.Load() == nil
@@ -115,20 +135,28 @@ func (n *Node) applySettings(ctx context.Context, own *configuration.Own, state 
 	if slices.Contains(c.taken, "log.level") {
 		err = errors.Join(err, n.logs.SetLevel(cfg.Log.Level))
 	}
-	status := &admin.ConfigStatus{Node: n.name, Version: state.Version.Number, RestartRequired: c.restart, Settings: cfg.ListSettings()}
-	if !n.settings.IsStandalone {
-		status.Unapplied = state.ListUnapplied(own)
+	n.updateStatus(func(s *admin.ConfigStatus) {
+		previous := s.Unavailable
+		s.Version, s.RestartRequired, s.Settings, s.Error = state.Version.Number, c.restart, cfg.ListSettings(), ""
+		s.Unavailable = describeUnavailable(unavailable)
+		n.logUnavailable(previous, s.Unavailable)
+	})
+	if len(unavailable) > 0 {
+		wake.Signal(n.becameUnavailable)
 	}
-	n.status.Store(status)
 	n.routes = state.Routes()
-	return admin.ReloadReport{Applied: c.taken, RestartRequired: c.restart}, err
+	return admin.ReloadReport{Applied: c.taken, RestartRequired: c.restart, Unavailable: n.status.Load().Unavailable}, err
 }
 
+// connectorsToRun omits the connectors without a URL. One that only lacks a file reports that
+// itself.
 func connectorsToRun(cfg *config.Config) map[string]config.Connector {
 	if !cfg.Node.RunConnectors {
 		return nil
 	}
-	return cfg.Connectors
+	all := maps.Clone(cfg.Connectors)
+	maps.DeleteFunc(all, func(_ string, k config.Connector) bool { return k.URL.IsReference() })
+	return all
 }
 
 // isCurrent reports whether the version in this node's catalog is in effect. It does not block.
@@ -136,19 +164,20 @@ func (n *Node) isCurrent() bool {
 	return n.status.Load().Version == n.store.Replicas.Table().Configuration.Current().Number
 }
 
-func (n *Node) warnIfUnapplied() {
-	if keys := n.status.Load().Unapplied; len(keys) > 0 {
-		n.log.Warn("this node's configuration has cluster settings that were never applied; run `millrace config apply FILE`", "settings", keys)
-	}
-}
-
 // watchDocuments applies changes of the cluster settings, the users and the bans, until the node
 // stops.
 func (n *Node) watchDocuments() {
 	for {
+		var retry <-chan time.Time
+		if len(n.status.Load().Unavailable) > 0 {
+			retry = time.After(unavailableRetryInterval)
+		}
 		select {
 		case <-n.watchCtx.Done():
 			return
+		case <-retry:
+			n.retryUnavailable()
+		case <-n.becameUnavailable:
 		case <-n.store.Replicas.DocumentsChanged():
 			n.store.Replicas.ApplyDocuments(n.applyDocuments)
 		}
@@ -164,29 +193,31 @@ func (n *Node) applyDocuments() {
 		n.access.Invalidate("")
 		n.broker.Access.RecheckRights()
 	}
-	n.applyChanges()
+	n.applyChanges(false)
 	n.removeReplacedUsers()
 }
 
-// applyChanges puts a new version of the cluster settings and changed users into effect.
-func (n *Node) applyChanges() {
+// applyChanges puts a new version of the cluster settings and changed users into effect. If rereads
+// is true, it reads the secrets and files of the current version again.
+func (n *Node) applyChanges(rereads bool) {
 	n.reload.Lock()
-	defer n.reload.Unlock()
 	number := n.store.Replicas.Table().Configuration.Current().Number
-	if status := n.status.Load(); status.Version != number && n.failedVersion != number {
+	isDue := rereads || n.status.Load().Version != number && n.failedVersion != number
+	if isDue {
 		ctx, cancel := context.WithTimeout(n.watchCtx, commitTimeout)
 		defer cancel()
-		report, err := n.applyVersion(ctx, n.own.Load())
-		if err == nil {
-			n.log.Info("cluster settings changed", "version", n.status.Load().Version, "changed", report.Applied, "restart_required", report.RestartRequired)
-		} else {
+		if report, err := n.applyVersion(ctx, n.own.Load()); err != nil {
 			n.log.Error("failed to apply the cluster settings; only their users and ACL rules are in effect", "version", number, "error", err)
-			failed := *n.status.Load()
-			failed.Error, n.failedVersion = err.Error(), number
-			n.status.Store(&failed)
+			n.updateStatus(func(s *admin.ConfigStatus) { s.Error = secrets.Mask(err.Error()) })
+			n.failedVersion = number
+		} else if !rereads || len(report.Applied) > 0 {
+			n.log.Info("cluster settings changed", "version", n.status.Load().Version, "changed", report.Applied, "restart_required", report.RestartRequired)
 		}
 	}
 	n.applyUsersAndRules()
+	if n.reload.Unlock(); isDue {
+		n.reviewFile()
+	}
 }
 
 // checkSettingsChange validates proposed cluster settings on this node, and changes nothing.
@@ -210,7 +241,7 @@ func (n *Node) checkSettingsChange(settings config.Document) (check admin.Config
 	n.reload.Lock()
 	c, err := n.mergeSettings(next)
 	n.reload.Unlock()
-	if err = cmp.Or(err, checkClusterSettings(next)); err != nil {
+	if err = cmp.Or(err, checkChange(current, settings, next)); err != nil {
 		return check, err
 	}
 	limits, store := brokerLimits(next), n.broker.Retained.Store()
@@ -234,7 +265,7 @@ type nodeConfig struct{ n *Node }
 func (c nodeConfig) Store() *configuration.VersionStore { return c.n.settings }
 func (c nodeConfig) Read() *configuration.State         { return c.n.settings.Read(c.n.own.Load()) }
 func (c nodeConfig) Status() *admin.ConfigStatus        { return c.n.status.Load() }
-func (c nodeConfig) Apply()                             { c.n.applyChanges() }
+func (c nodeConfig) Apply(rereads bool)                 { c.n.applyChanges(rereads) }
 
 func (c nodeConfig) Check(settings config.Document) (admin.ConfigCheck, error) {
 	return c.n.checkSettingsChange(settings)
@@ -245,7 +276,7 @@ func (c nodeConfig) ReadOwn() (*configuration.Own, error) {
 	if err != nil {
 		return nil, err
 	}
-	return configuration.ReadOwn(cfg, c.n.hasDataDir)
+	return configuration.ReadOwn(cfg, c.n.hasDataDir, c.n.own.Load())
 }
 
 // Config returns the settings in effect. The caller must not modify them.

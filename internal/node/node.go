@@ -162,12 +162,16 @@ type Node struct {
 	status     atomic.Pointer[admin.ConfigStatus] // written under reload
 	parts      admin.NodeComponents               // set when the node has started
 
-	reload        reloadLock     // guards the next five fields
-	config        *config.Config // the settings currently in effect
-	routes        []byte         // those of config.Connectors
-	applied       accessState
-	isServing     bool   // the listeners are open
-	failedVersion uint64 // the last version of the cluster settings that could not be applied
+	reload            reloadLock     // guards the fields up to isBaselineUnsaved
+	config            *config.Config // the settings currently in effect
+	routes            []byte         // those of config.Connectors
+	applied           accessState
+	isServing         bool                   // the listeners are open
+	failedVersion     uint64                 // the last version of the cluster settings that could not be applied
+	baseline          configuration.Baseline // nil until it is read
+	isBaselineUnsaved bool
+
+	becameUnavailable chan struct{} // wakes watchDocuments
 
 	stopping atomic.Bool
 	// The reason why the node is not ready although it has started. It is nil or "" once the node
@@ -221,7 +225,10 @@ func startNode(ctx context.Context, cfg *config.Config, log *slog.Logger, o opti
 	if err != nil {
 		return nil, err
 	}
-	cfg = own.Config
+	if cfg = own.Config; own.Problem() != nil {
+		cfg = cfg.NodeSettings()
+	}
+	cfg.RegisterSecrets()
 	logs := logging.FromLogger(log)
 	log = logs.Logger()
 	access, err := openAccess(cfg, log, &o)
@@ -255,12 +262,16 @@ func startNode(ctx context.Context, cfg *config.Config, log *slog.Logger, o opti
 		log: log, logs: logs, name: cfg.Node.Name, config: cfg, source: o.source, access: access, hasDataDir: o.disk.IsOnOS(),
 		poller: poller, broker: broker.New(bo, poller), starting: newStartProgress(ctx, log), memory: bo.MemoryLimit, tracer: bo.Tracer,
 		drainRate: cfg.Node.DrainRate, disconnected: make(chan struct{}), reload: make(reloadLock, 1), pacer: bo.Pacer,
+		becameUnavailable: make(chan struct{}, 1),
 	}
 	n.own.Store(own)
 	n.watchCtx, n.stopWatchers = context.WithCancel(context.Background())
 	n.queueing = queueing.New(n.broker, queueing.Options{Log: log, Clock: now, MaxUnderWay: int(cfg.Queues.MaxUnsynced) / len(poller.Loops())})
 	if cfg.Cluster.Address != "" {
 		n.routing = routing.New(n.broker, log)
+	}
+	if err := own.Problem(); err != nil {
+		log.Error("this node's cluster settings are invalid, so it can only use those of an existing cluster", "error", err)
 	}
 	go n.starting.logProgress() // exits when start returns
 	if err := n.start(ctx, cfg, &o); err != nil {
@@ -329,6 +340,7 @@ func (n *Node) start(ctx context.Context, cfg *config.Config, o *options) (err e
 	if n.store.Member.Mesh() != nil {
 		n.awaitClusterReadiness()
 		n.watchers.Go(n.watchHalt)
+		n.watchers.Go(func() { n.store.Member.WatchContacts(n.watchCtx) })
 		n.watchers.Go(func() { n.store.Member.KeepLease(n.watchCtx, n.broker.RenewMembership, n.routing.KnowsTakeovers) })
 		if n.drainRate > 0 {
 			n.watchers.Go(n.watchDrainedState)
@@ -353,6 +365,7 @@ func (n *Node) storageOptions(cfg *config.Config, o *options) *storage.Options {
 		Pacer: n.pacer,
 		Options: membership.Options{
 			Config: cfg, Log: n.log, Clock: n.poller.Clock(), Network: o.network, Step: n.starting.setStep, Halt: n.starting.halt, AwaitDisconnected: n.awaitDisconnected,
+			HasSettings: len(n.own.Load().Settings) > 0, CheckSettings: n.checkBeforeJoin,
 			Answers: slices.Concat(n.peerRPC.Methods(), historyservice.Answers(&n.history), []mesh.RPCMethod{tickets.NewRPCMethod(&n.tickets)}),
 		},
 		Disk: o.disk, Runner: n.queueing, Drops: n.broker.Drops(), Routing: n.routing, Reading: n.starting.progress, MustRebuild: o.mustRebuild,

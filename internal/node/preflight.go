@@ -10,23 +10,35 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/config"
-	"github.com/millrace-mq/millrace/internal/connector"
 	"github.com/millrace-mq/millrace/internal/node/configuration"
 	"github.com/millrace-mq/millrace/internal/node/storage"
 	"github.com/millrace-mq/millrace/internal/platform/vfs"
 	"github.com/millrace-mq/millrace/internal/store/datadir"
 )
 
-// Check reports the problems that would prevent a node from starting with cfg, joined into one
-// error, or nil if there are none. It changes nothing. Addresses and a data directory that are in
-// use do not count as problems, so Check can run next to a live node.
-func Check(cfg *config.Config) error {
-	if err := cfg.Validate(); err != nil {
+// Check reports all problems in cfg and in the files that it names, joined into one error, or nil
+// if there are none. It changes nothing. Addresses and a data directory that are in use do not
+// count as problems, so Check can run next to a live node.
+func Check(cfg *config.Config) error { return checkStart(cfg, true) }
+
+// CheckStart is like Check, but omits the problems that need not prevent a start. Those are the
+// missing secrets and files of features and, if cluster.address is set, errors in the cluster
+// settings.
+func CheckStart(cfg *config.Config) error { return checkStart(cfg, false) }
+
+func checkStart(cfg *config.Config, isStrict bool) error {
+	if err := cfg.Validate(); err != nil && isStrict {
 		return err
 	}
-	_, err := checkOwn(cfg, true)
+	own, err := checkOwn(cfg, true)
 	errs := []error{err}
-	for _, err := range probeResources(cfg.Completed()) {
+	if cfg = cfg.Completed(); isStrict {
+		errs = append(errs, checkChange(nil, cfg.Document(), cfg))
+	}
+	if isStrict && own != nil {
+		errs = append(errs, own.Problem())
+	}
+	for _, err := range probeResources(cfg) {
 		if !isInUse(err) {
 			errs = append(errs, err)
 		}
@@ -36,7 +48,7 @@ func Check(cfg *config.Config) error {
 
 // Warnings describes the settings in cfg that are valid but probably unintended.
 func Warnings(cfg *config.Config) (all []string) {
-	own, err := configuration.ReadOwn(cfg, true)
+	own, err := configuration.ReadOwn(cfg, true, nil)
 	if err != nil {
 		return nil // Check reports it
 	}
@@ -98,18 +110,15 @@ func probeResources(cfg *config.Config) (errs []error) {
 	return errs
 }
 
-// checkOwn verifies that a node's own settings are consistent and that the files they name are
+// checkOwn verifies that a node's own settings are consistent and that its listeners' files are
 // usable, and returns them. Start calls it before opening anything.
 func checkOwn(cfg *config.Config, hasDataDir bool) (*configuration.Own, error) {
-	if err := cfg.Validate(); err != nil {
+	own, err := configuration.ReadOwn(cfg, hasDataDir, nil)
+	if nodeErr, _ := cfg.ValidateByScope(); nodeErr != nil {
 		return nil, err
 	}
-	own, err := configuration.ReadOwn(cfg, hasDataDir)
-	if err == nil {
-		err = own.CheckFiles(configuration.Content{})
-	}
 	cfg = cfg.Completed()
-	errs := []error{err, checkClusterSettings(cfg)}
+	errs := []error{err}
 	for _, name := range cfg.ListenerNames() {
 		l := cfg.Listeners[name]
 		if err := listenerOptions(name, &l, &cfg.Network).Check(); err != nil {
@@ -120,9 +129,9 @@ func checkOwn(cfg *config.Config, hasDataDir bool) (*configuration.Own, error) {
 }
 
 // checkClusterSettings makes the checks of the cluster settings that config.Config.Validate cannot
-// make, such as reading their files.
+// make. See findUnavailable for their files.
 func checkClusterSettings(cfg *config.Config) error {
-	errs := []error{connector.CheckFiles(cfg.Connectors), loginOptions(cfg).Check()}
+	errs := []error{loginOptions(cfg).Check()}
 	queue := func(key string, q *config.Queue) {
 		s := catalog.QueueSettings{Queue: *q}
 		if err := s.Check(); err != nil {

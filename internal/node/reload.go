@@ -11,6 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/node/admin"
 	"github.com/millrace-mq/millrace/internal/node/configuration"
+	"github.com/millrace-mq/millrace/internal/platform/secrets"
 )
 
 // reloadLock serializes changes of the settings. Its holder waits for the event loops and for other
@@ -27,12 +28,13 @@ func (l reloadLock) Unlock() { <-l }
 // current one. It also reloads the certificates, even if the rest fails. All errors are logged and
 // returned joined.
 func (n *Node) ReloadFiles() error {
-	_, err := n.reloadFiles()
-	return err
+	report, err := n.reloadFiles(false)
+	return errors.Join(err, report.UnavailableError())
 }
 
-// reloadFiles implements ReloadFiles, and returns what it has applied.
-func (n *Node) reloadFiles() (report admin.ReloadReport, err error) {
+// reloadFiles implements ReloadFiles, and returns what it has applied. For ignoresEdits, see
+// configuration.Baseline.Compare.
+func (n *Node) reloadFiles(ignoresEdits bool) (report admin.ReloadReport, err error) {
 	names, err := n.ReloadCertificates()
 	for _, err := range splitErrors(err) {
 		n.log.Error("failed to reload certificate, keeping the previous one", "error", err)
@@ -40,7 +42,8 @@ func (n *Node) reloadFiles() (report admin.ReloadReport, err error) {
 	if len(names) > 0 {
 		n.log.Info("certificates reloaded", "listeners", names)
 	}
-	report, reloadErr := n.reloadWith(n.loadOwn())
+	cfg, loadErr := n.loadOwn()
+	report, reloadErr := n.reloadWith(cfg, loadErr, ignoresEdits)
 	for _, err := range splitErrors(reloadErr) {
 		n.log.Error("failed to reload settings, keeping the previous ones", "error", err)
 	}
@@ -75,14 +78,19 @@ func splitErrors(err error) []error {
 // ApplyConfig.
 //
 // If cfg or a file is invalid, Reload returns an error and applies no setting. It still rereads the
-// files of the previous configuration, so that a mistake elsewhere cannot delay a revocation.
+// files of the previous configuration, so that a mistake elsewhere cannot delay a revocation. If
+// only an unchanged feature lacks a secret or file, Reload applies the rest and returns an error.
+// So does a cluster node, if the mistake is in a cluster setting.
 func (n *Node) Reload(cfg *config.Config) error {
-	_, err := n.reloadWith(cfg, nil)
-	return err
+	report, err := n.reloadWith(cfg, nil, false)
+	if report.Invalid != "" {
+		err = errors.New(report.Invalid)
+	}
+	return errors.Join(err, report.UnavailableError())
 }
 
 // reloadWith implements Reload. loadErr is the reason why cfg is nil.
-func (n *Node) reloadWith(cfg *config.Config, loadErr error) (report admin.ReloadReport, err error) {
+func (n *Node) reloadWith(cfg *config.Config, loadErr error, ignoresEdits bool) (report admin.ReloadReport, err error) {
 	defer n.removeReplacedUsers()
 	n.reload.Lock()
 	defer n.reload.Unlock()
@@ -90,7 +98,7 @@ func (n *Node) reloadWith(cfg *config.Config, loadErr error) (report admin.Reloa
 	if err = loadErr; err == nil {
 		report, err = n.replaceOwn(cfg)
 	}
-	crlErr := err
+	crlErr, failure := err, ""
 	if err != nil && cfg != previous {
 		if _, retryErr := n.replaceOwn(previous); retryErr != nil {
 			n.log.Error("failed to reload users and ACL rules", "error", retryErr)
@@ -104,9 +112,22 @@ func (n *Node) reloadWith(cfg *config.Config, loadErr error) (report admin.Reloa
 		n.staleCRL.Store(&crlErr)
 	}
 	if err == nil {
+		n.reviewEdits(n.own.Load(), ignoresEdits)
+		report.Unapplied, report.Invalid = n.status.Load().Unapplied, n.status.Load().Invalid
 		n.logReload(&report)
+	} else {
+		failure = secrets.Mask(err.Error())
 	}
+	n.updateStatus(func(s *admin.ConfigStatus) { s.ReloadError = failure })
 	return report, err
+}
+
+// findStaleCRL returns the reason why the certificate revocation lists may be outdated, or nil.
+func (n *Node) findStaleCRL() *error {
+	if text := n.status.Load().Unavailable[config.FeatureCRL]; text != "" {
+		return new(errors.New(text))
+	}
+	return n.staleCRL.Load()
 }
 
 func (n *Node) logReload(report *admin.ReloadReport) {
@@ -128,13 +149,7 @@ const commitTimeout = 20 * time.Second
 
 // replaceOwn puts cfg into effect as the node's own configuration. The caller must hold n.reload.
 func (n *Node) replaceOwn(cfg *config.Config) (report admin.ReloadReport, err error) {
-	if err := cfg.Validate(); err != nil {
-		return report, err
-	}
-	own, err := configuration.ReadOwn(cfg, n.hasDataDir)
-	if err == nil {
-		err = own.CheckFiles(n.own.Load().Content)
-	}
+	own, err := configuration.ReadOwn(cfg, n.hasDataDir, n.own.Load())
 	if err != nil {
 		return report, err
 	}
@@ -151,10 +166,7 @@ func (n *Node) replaceOwn(cfg *config.Config) (report admin.ReloadReport, err er
 	if err := n.retireUnusedFiles(own); err != nil {
 		return report, err
 	}
-	if report, err = n.applyVersion(ctx, own); err == nil {
-		report.Unapplied = n.status.Load().Unapplied
-	}
-	return report, err
+	return n.applyVersion(ctx, own)
 }
 
 // commitFile commits the cluster settings of a standalone node's own configuration. The caller must
@@ -165,7 +177,7 @@ func (n *Node) commitFile(ctx context.Context, own *configuration.Own) error {
 		_, err = n.mergeSettings(p.Config)
 	}
 	if err == nil {
-		err = errors.Join(checkClusterSettings(p.Config), n.checkAccessRemains(p))
+		err = errors.Join(n.checkProposal(p), n.checkAccessRemains(p))
 	}
 	if err == nil {
 		_, err = n.settings.Commit(ctx, p)
@@ -212,11 +224,15 @@ func (n *Node) ReloadCertificates() (listeners []string, err error) {
 // ApplyConfig is like Reload, and then makes the cluster settings of cfg those of all nodes. It
 // deletes data if they say so, without asking.
 func (n *Node) ApplyConfig(ctx context.Context, cfg *config.Config) error {
-	if err := n.Reload(cfg); err != nil || n.settings.IsStandalone {
-		return err
+	report, err := n.reloadWith(cfg, nil, false)
+	if err != nil || n.settings.IsStandalone {
+		return errors.Join(err, report.UnavailableError())
 	}
 	own := n.own.Load()
-	result, err := n.parts.ChangeConfig(ctx, "the program of "+n.name, true, func(*configuration.State) (configuration.Content, error) { return own.Content, nil })
+	if err := own.Problem(); err != nil {
+		return err
+	}
+	result, err := n.parts.ChangeConfig(ctx, "the program of "+n.name, admin.ConfirmsAll, func(*configuration.State) (configuration.Content, error) { return own.Content, nil })
 	if i := slices.IndexFunc(result.Nodes, func(s admin.ConfigStatus) bool { return s.Error != "" }); i >= 0 {
 		return fmt.Errorf("version %d is not in effect on %s: %s", result.Version, result.Nodes[i].Node, result.Nodes[i].Error)
 	}

@@ -27,7 +27,7 @@ func TestUnusableConnectorFileFailsStartAndReload(t *testing.T) {
 			k.URL, k.Out = "https://127.0.0.1:1", []string{"a"}
 			change(&k)
 			cfg.Connectors = map[string]config.Connector{"hook": k}
-			for _, err := range []error{checkClusterSettings(cfg), n.Reload(cfg)} {
+			for _, err := range []error{checkChange(nil, cfg.Document(), cfg), n.Reload(cfg)} {
 				if err == nil || !strings.Contains(err.Error(), "connectors.hook."+setting) {
 					t.Errorf("%s: %s: got %v", setting, file, err)
 				}

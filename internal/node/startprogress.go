@@ -135,6 +135,9 @@ func (n *Node) CheckReady() error {
 	if n.store.Degraded() != nil {
 		return errors.New("failed to write session state to disk; retrying")
 	}
+	if n.access.HasOnlyUnavailableMethods() {
+		return errors.New("no client can log in, because each authentication method lacks a secret or file")
+	}
 	if n.shedsClients() {
 		return errors.New("the node is drained; run millrace cluster undrain to return it to service")
 	}

@@ -54,11 +54,11 @@ func parseRules(f configuration.AccessFile) (*rules.Set, error) {
 
 // applyAccess puts the access settings of cfg into effect with the users and ACL rules of state,
 // and rechecks the clients. After an error, nothing has changed. The caller must hold n.reload.
-func (n *Node) applyAccess(cfg *config.Config, state *configuration.State) error {
+func (n *Node) applyAccess(cfg *config.Config, unavailable map[string]error, state *configuration.State) error {
 	next := n.readAccess(state)
 	set, err := parseRules(next.rules)
 	if err == nil {
-		err = n.setAccess(next, func() error { return n.access.reload(cfg, next.userSource(), set) })
+		err = n.setAccess(next, func() error { return n.access.reload(cfg, unavailable, next.userSource(), set) })
 	}
 	if err == nil {
 		n.broker.Access.RecheckRights()

@@ -68,14 +68,14 @@ func TestAccessChangesApplyToAllNodes(t *testing.T) {
 	c.list[2].Set("quotas.all.client.max_subscriptions=1")
 	c.up(2)
 	c.subscribes(ctx, 2, "c", 0) // a start does not change the cluster settings
-	c.callAPI(ctx, 2, "POST", "/api/v1/config", `{"own": true}`)
+	c.callAPI(ctx, 2, "POST", "/api/v1/config", `{"own": true, "confirm_risks": true}`)
 	c.subscribes(ctx, 0, "c", mqtt.NotAuthorized)
 	c.subscribes(ctx, 0, "a b", mqtt.QuotaExceeded)
 	var have struct{ Text, Version string }
 	if err := get(ctx, "http://"+c.admin[1]+"/api/v1/access/rules", &have); err != nil {
 		t.Fatal(err)
 	}
-	change, _ := json.Marshal(map[string]string{"text": strings.Replace(have.Text, "[a, b]", "[c]", 1), "version": have.Version})
+	change, _ := json.Marshal(map[string]any{"text": strings.Replace(have.Text, "[a, b]", "[c]", 1), "version": have.Version, "confirm": true})
 	c.callAPI(ctx, 1, "PUT", "/api/v1/access/rules", string(change))
 	c.subscribes(ctx, 2, "a", mqtt.NotAuthorized)
 	c.subscribes(ctx, 2, "c", 0)

@@ -297,9 +297,9 @@ func (r *adminRig) checkRules() {
 		r.expect("retained/message?topic="+topic, "reading")
 	}
 	file := decodeAs[admin.RuleFile](r, r.change("GET access/rules", ""))
-	r.change("PUT access/rules", fmt.Sprintf(`{"version": %q, "text": %q}`, file.Version, grant("first")))
+	r.change("PUT access/rules", fmt.Sprintf(`{"version": %q, "text": %q, "confirm": true}`, file.Version, grant("first")))
 	expectGrant("first")
-	r.change("POST config", fmt.Sprintf(`{"rules": %q}`, grant("second")))
+	r.change("POST config", fmt.Sprintf(`{"rules": %q, "confirm_risks": true}`, grant("second")))
 	expectGrant("second")
 }
 

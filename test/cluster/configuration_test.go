@@ -88,7 +88,7 @@ func TestClusterSettings(t *testing.T) {
 		no.list[2].Set(orders + "max_depth=100")
 		no.up(2)
 		no.awaitOutput(t, 0, "status", "config_unapplied", "limits.max_queued_messages")
-		no.mustRun(t, 2, true, "config apply", "100 -> 77", "applied version 3")
+		no.mustRun(t, 2, true, "config apply --confirm-risks", "100 -> 77", "applied version 3")
 		no.awaitOutput(t, 0, "status", "no alarms")
 	})
 }
@@ -133,7 +133,7 @@ func TestEverySettingReachesASecondNode(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	no := start(t, 2, "node.allowed_files="+dir+"/*")
+	no := start(t, 3, "node.allowed_files="+dir+"/*")
 	// Many settings are valid only together with others.
 	base := map[string]string{
 		"access.jwt.secret": strings.Repeat("t", 40), "access.http.url": "https://127.0.0.1:1/a", "access.authorization.http.url": "https://127.0.0.1:1/a",
@@ -216,7 +216,7 @@ func TestSessionLimitsReachExistingSessions(t *testing.T) {
 			connected = append(connected, c)
 		}
 	}
-	no.mustRun(t, 0, true, "config set limits.max_queued_messages=100 limits.max_queued_bytes=1MiB limits.queue_overflow=drop_newest "+
+	no.mustRun(t, 0, true, "config set --confirm-risks limits.max_queued_messages=100 limits.max_queued_bytes=1MiB limits.queue_overflow=drop_newest "+
 		"limits.max_subscriptions=2 limits.max_subscription_bytes=1MiB")
 	for _, c := range connected {
 		c.Subscribe(strings.Repeat("x", 2000), 1)
@@ -239,7 +239,7 @@ func TestConnectorsChangeInOneStep(t *testing.T) {
 	reader.Subscribe("copy/#", 1)
 	set := func(node int, args ...string) {
 		t.Helper()
-		if out, ok := no.command(within(t), node, append([]string{"config", "set"}, args...)...); !ok {
+		if out, ok := no.command(within(t), node, append([]string{"config", "set", "--confirm-risks"}, args...)...); !ok {
 			t.Fatal(out)
 		}
 	}
@@ -261,7 +261,7 @@ func TestConnectorsChangeInOneStep(t *testing.T) {
 	// The queue of a connector that is rolled back keeps its messages, and captures no more.
 	set(2, "connectors.copy.paused=true")
 	no.publishNumbered(t, 0, "a", 3)
-	no.mustRun(t, 0, true, "config rollback 0")
+	no.mustRun(t, 0, true, "config rollback --confirm-risks 0")
 	no.publishNumbered(t, 1, "a", 3)
 	no.awaitOutput(t, 2, "queue show connector.copy -o json", `"messages":3`)
 }
@@ -288,7 +288,7 @@ func TestFileOfOneNodeHasNoEffect(t *testing.T) {
 	no.mustRun(t, 2, false, "config apply --yes", "2 messages are already retained")
 
 	// A removed declaration stops capturing, and keeps its messages.
-	no.mustRun(t, 0, true, "config unset queues.declared.orders")
+	no.mustRun(t, 0, true, "config unset --confirm-risks queues.declared.orders")
 	no.publishNumbered(t, 1, "orders/new", 2)
 	no.mustRun(t, 2, true, "queue list -o json", `"messages":3`)
 }
@@ -380,7 +380,7 @@ func TestLowerGroupExpiryNeedsConfirmation(t *testing.T) {
 func TestLongerExpiryReachesOfflineSessions(t *testing.T) {
 	t.Parallel()
 	no := standalone(t)
-	no.mustRun(t, 0, true, "config set limits.max_session_expiry=7s")
+	no.mustRun(t, 0, true, "config set --confirm-risks limits.max_session_expiry=7s")
 	join := func() *wire.Conn {
 		c := wire.Dial(t, wire.TCP, no.addr(0), wire.V311, "device")
 		c.Join(wire.Connect{ClientID: "device"})
@@ -416,7 +416,7 @@ func TestSettingsChangeWhileTheLeaderFreezes(t *testing.T) {
 	no := start(t, 3)
 	for i := range no.list {
 		no.list[i].Pause()
-		no.callAPI(within(t), (i+1)%3, http.MethodPost, "/api/v1/config", fmt.Sprintf(`{"set": {"limits.max_queued_messages": "%d"}}`, 100+i))
+		no.callAPI(within(t), (i+1)%3, http.MethodPost, "/api/v1/config", fmt.Sprintf(`{"set": {"limits.max_queued_messages": "%d"}, "confirm_risks": true}`, 100+i))
 		no.list[i].Resume()
 		no.moved(i)
 	}

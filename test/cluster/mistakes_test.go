@@ -200,7 +200,7 @@ func TestOutdatedNodeKeepsNewerQueueSettings(t *testing.T) {
 	newer := []string{"queues.declared.audit.capture=new", "queues.declared.audit.max_depth=100", "connectors.cloud.out=new"}
 	restart(0, newer...)
 	expect(0, "audit", "{[old] 1}") // a start does not change the cluster settings
-	c.callAPI(within(t), 0, http.MethodPost, "/api/v1/config", `{"own": true}`)
+	c.callAPI(within(t), 0, http.MethodPost, "/api/v1/config", `{"own": true, "confirm_risks": true}`)
 	restart(1)
 	expect(1, "audit", "{[new] 100}")
 	expect(1, "connector.cloud", "{[new] 0}")

@@ -52,6 +52,25 @@ func start(t testing.TB, n int, settings ...string) *nodes {
 	return c
 }
 
+// startWith is like start, but one node is standalone, and prepare is called for each node first.
+func startWith(t *testing.T, n int, prepare func(*process.Node), settings ...string) *nodes {
+	c := &nodes{t: t, addrs: make([]string, n), settings: settings}
+	addresses := freeAddresses(t, 2*n)
+	c.join, c.admin = strings.Join(addresses[:n], ","), addresses[n:]
+	for i, a := range addresses[:n] {
+		own := append([]string{"admin.address=" + c.admin[i]}, settings...)
+		if n > 1 {
+			own = append(own, "cluster.address="+a, "cluster.join="+c.join, fmt.Sprint("node.name=n", i+1))
+		}
+		c.list = append(c.list, process.New(t, "", own...))
+		prepare(c.list[i])
+	}
+	if c.up(c.all()...); n > 1 {
+		c.moved(0)
+	}
+	return c
+}
+
 // add starts n new nodes, which join the cluster one at a time.
 func (no *nodes) add(n int) {
 	no.t.Helper()

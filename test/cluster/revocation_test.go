@@ -292,7 +292,7 @@ func publicKeyPEM(key ed25519.PrivateKey) []byte {
 
 // applyFiles makes the first node's files the cluster settings.
 func (r *accessRig) applyFiles() {
-	r.callAPI(within(r.t), 0, http.MethodPost, "/api/v1/config", `{"own": true}`)
+	r.callAPI(within(r.t), 0, http.MethodPost, "/api/v1/config", `{"own": true, "confirm_risks": true}`)
 }
 
 // applyChanges makes all changes. Those of n1's own settings are first, because they need no

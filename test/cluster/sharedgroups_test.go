@@ -117,8 +117,8 @@ func (g groupRig) checkQoS0Member() {
 }
 
 func (g groupRig) checkHashOrderAtQoS2() {
-	g.mustRun(g.t, 0, true, "config set mqtt.shared_strategy=hash_topic")
-	defer g.mustRun(g.t, 0, true, "config unset mqtt.shared_strategy")
+	g.mustRun(g.t, 0, true, "config set --confirm-risks mqtt.shared_strategy=hash_topic")
+	defer g.mustRun(g.t, 0, true, "config unset --confirm-risks mqtt.shared_strategy")
 	const keys = 16
 	publisher := g.joinClean(1, g.name)
 	publish := func() {
@@ -203,7 +203,7 @@ func (g groupRig) checkLimit() {
 
 // A key stays with its member, and its unacknowledged messages come first when that member leaves.
 func (g groupRig) checkHashOrder() {
-	g.mustRun(g.t, 0, true, "config set mqtt.shared_strategy=hash_topic")
+	g.mustRun(g.t, 0, true, "config set --confirm-risks mqtt.shared_strategy=hash_topic")
 	first := g.join(0, "first", 1, 3600, 5)
 	g.publishNumbered(g.t, 1, g.name, 20)
 	for range 5 {
@@ -215,13 +215,13 @@ func (g groupRig) checkHashOrder() {
 	if numbers := g.take(second, 20); !slices.IsSorted(numbers) {
 		g.t.Errorf("the second member receives %v", numbers)
 	}
-	g.mustRun(g.t, 0, true, "config unset mqtt.shared_strategy")
+	g.mustRun(g.t, 0, true, "config unset --confirm-risks mqtt.shared_strategy")
 }
 
 // A message waits for the member that may receive it.
 func (g groupRig) checkPermissions() {
 	const rules = `rules:\n  - {clients: deniedlimited, deny: receive, topics: [denied/secret]}\n  - {allow: all}\n`
-	g.callAPI(within(g.t), 0, http.MethodPost, "/api/v1/config", `{"set": {"access.rules": "rules.yaml"}, "rules": "`+rules+`"}`)
+	g.callAPI(within(g.t), 0, http.MethodPost, "/api/v1/config", `{"confirm_risks": true, "set": {"access.rules": "rules.yaml"}, "rules": "`+rules+`"}`)
 	g.join(0, "trusted", 1, 3600, 5).Leave()
 	limited := g.join(1, "limited", 1, 3600, 5)
 	g.publishNumbered(g.t, 2, "denied/secret", 3)

@@ -57,25 +57,6 @@ func useSmallDisk(t *testing.T, n *process.Node, size string) {
 	}
 }
 
-// startWith is like start, but one node is standalone, and prepare is called for each node first.
-func startWith(t *testing.T, n int, prepare func(*process.Node), settings ...string) *nodes {
-	c := &nodes{t: t, addrs: make([]string, n), settings: settings}
-	addresses := freeAddresses(t, 2*n)
-	c.join, c.admin = strings.Join(addresses[:n], ","), addresses[n:]
-	for i, a := range addresses[:n] {
-		own := append([]string{"admin.address=" + c.admin[i]}, settings...)
-		if n > 1 {
-			own = append(own, "cluster.address="+a, "cluster.join="+c.join, fmt.Sprint("node.name=n", i+1))
-		}
-		c.list = append(c.list, process.New(t, "", own...))
-		prepare(c.list[i])
-	}
-	if c.up(c.all()...); n > 1 {
-		c.moved(0)
-	}
-	return c
-}
-
 // filling is one way to fill the disks of a cluster and to empty them again.
 type filling struct {
 	*nodes
@@ -112,9 +93,87 @@ func TestFullDiskCanBeEmptied(t *testing.T) {
 	}
 }
 
+// fillBehind publishes one message, and fills the disks with later ones. It returns a consumer that
+// has received the first message.
+func (f *filling) fillBehind(size int) (*client.Client, *mqtt.Publish) {
+	if !f.publish(&mqtt.Publish{Topic: []byte(f.topic), QoS: 1, Payload: numberedPayload(-1, size)}, time.Second) {
+		f.t.Fatal("the first message was rejected")
+	}
+	f.fill()
+	o := persistentClient("consumer")
+	o.ManualAck = true
+	c := f.open(o)
+	first, err := c.Receive(within(f.t))
+	if err != nil {
+		f.t.Fatal(err)
+	}
+	return c, first
+}
+
+// acknowledgeRest acknowledges the messages that filled the disks.
+func (f *filling) acknowledgeRest(c *client.Client) {
+	ctx := within(f.t)
+	for seen := map[uint32]bool{}; len(seen) < f.accepted; {
+		m, err := c.Receive(ctx)
+		if err != nil {
+			f.t.Fatalf("after %d of %d messages: %v", len(seen), f.accepted, err)
+		}
+		if number := binary.BigEndian.Uint32(m.Payload); int(number) < f.accepted {
+			seen[number] = true
+			_ = c.Ack(m, mqtt.Success) // a closed connection fails the next Receive
+		}
+	}
+}
+
+// A pending message that is larger than a segment does not keep a small disk full. One that exceeds
+// the reserve may, but does not hold up a purge.
+func TestLargePendingMessageOnSmallDisk(t *testing.T) {
+	need.Root(t, "mount a file system")
+	for _, c := range []struct{ nodes, size int }{{1, 9 << 20}, {1, 14 << 20}, {3, 5 << 20}} {
+		t.Run(fmt.Sprint(c.nodes, " nodes/", c.size), func(t *testing.T) {
+			if c.size != 9<<20 {
+				tier.SkipInGate(t, "fills file systems")
+			}
+			t.Parallel()
+			f := startFilling(t, c.nodes, "queue", "purge")
+			f.call(http.MethodPatch, "queues/data", `{"max_message_size": "15MiB"}`)
+			consumer, _ := f.fillBehind(c.size)
+			f.leaveSession("newcomer", "commands", 1)
+			f.acknowledgeRest(consumer)
+			if c.size == 9<<20 && !f.publish(&mqtt.Publish{Topic: []byte("commands"), QoS: 1}, reclaimTime) {
+				t.Fatal("the pending message keeps the disk full")
+			}
+			f.empty()
+			f.awaitSpace()
+		})
+	}
+}
+
+// A message that its consumer rejects moves to a new dead-letter queue on a full disk, so that the
+// later messages of its key can be consumed.
+func TestDeadLetterOnFullDisk(t *testing.T) {
+	need.Root(t, "mount a file system")
+	for _, n := range []int{1, 3} {
+		t.Run(fmt.Sprint(n, " nodes"), func(t *testing.T) {
+			if n > 1 {
+				tier.SkipInGate(t, "fills file systems")
+			}
+			t.Parallel()
+			f := startFilling(t, n, "queue", "qos1")
+			f.call(http.MethodPatch, "queues/data", `{"dispatch": "key_ordered", "max_deliveries": 1}`)
+			consumer, poison := f.fillBehind(32 << 10)
+			if err := consumer.Ack(poison, mqtt.UnspecifiedError); err != nil {
+				t.Fatal(err)
+			}
+			f.acknowledgeRest(consumer)
+			f.awaitSpace()
+		})
+	}
+}
+
 func startFilling(t *testing.T, n int, store, release string) *filling {
 	f := &filling{store: store, release: release, topic: "data", filter: "data", qos: 1, isEndpointUp: new(atomic.Bool)}
-	settings := []string{"limits.max_queued_bytes=1GiB", "limits.max_queued_messages=100000"}
+	settings := []string{"limits.max_queued_bytes=1GiB", "limits.max_queued_messages=100000", "limits.max_packet_size=16MiB"}
 	switch store {
 	case "queue":
 		f.topic, f.filter = "$queue/data", "$queue/data"

@@ -34,7 +34,7 @@ var pure = []string{
 // onlyImports maps a package to the only packages of this module that it may import, regardless of
 // its layer. It keeps reusable packages and MQTT clients independent of the broker.
 var onlyImports = map[string][]string{
-	"internal/config":           {"topic"},
+	"internal/config":           {"topic", "internal/platform/pgurl", "internal/platform/secrets"},
 	"internal/transport/client": {"mqtt"},
 	"internal/cli/bench":        {"mqtt", "internal/cli/screen"},
 	"internal/cli/screen":       {},

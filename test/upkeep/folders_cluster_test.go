@@ -103,7 +103,7 @@ func checkThreeNodes(t *testing.T, dir string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if out, err := exec.Command(binary, "config", "set", "connectors.hook.url="+webhook.URL, "--admin", c.admin).CombinedOutput(); err != nil {
+	if out, err := exec.Command(binary, "config", "set", "--confirm-risks", "connectors.hook.url="+webhook.URL, "--admin", c.admin).CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
 	for missing := slices.Clone(connectorBacklog); len(missing) > 0; {

@@ -16,8 +16,6 @@ import (
 type Configuration struct {
 	// Versions lists the current version and the previous ones, newest first.
 	Versions []*ConfigVersion `json:"versions,omitempty"`
-	// Replaced holds, by key, the digests of the values that were in effect earlier, oldest first.
-	Replaced map[string][]string `json:"replaced,omitempty"`
 	// ReplicationFactor is that of the cluster, or 0 for DefaultReplicationFactor.
 	ReplicationFactor int `json:"replication_factor,omitempty"`
 	// Routes holds the current and former topic filters of connectors; see connector.NextRoutes.
@@ -54,15 +52,20 @@ func (c *Configuration) Current() *ConfigVersion {
 	return c.Versions[0]
 }
 
+// IsFormed reports whether the cluster has its first version of the settings. Other nodes may then
+// join it, and no start changes its settings any more.
+func (t *Table) IsFormed() bool {
+	v := t.Configuration.Current()
+	return v.Number > 0 && !v.IsStandalone || t.NextNode > 2
+}
+
 // ApplyConfiguration is the change that replaces the cluster settings, together with everything in
 // the catalog that derives from them. It changes nothing if it fails. The error is ErrOutdated
 // unless Previous is the number of the current version.
 type ApplyConfiguration struct {
 	Previous uint64 `json:"previous"`
-	// Version is nil if only Queues may differ, such as on a new cluster with default settings.
+	// Version is nil if only Queues may differ.
 	Version *ConfigVersion `json:"version,omitempty"`
-	// Replaced holds, by key, the digests of the values that Version replaces.
-	Replaced map[string]string `json:"replaced,omitempty"`
 	// Queues holds all declared queues by name, including those of connectors and of the history.
 	Queues map[string]QueueSettings `json:"queues,omitempty"`
 	// Subscribers is CreateQueue.Subscribers for the queues that are created again.
@@ -86,8 +89,6 @@ const (
 	// maxFormerBytes limits the settings and files that only previous versions have. The version
 	// before the current one is always kept.
 	maxFormerBytes = 16 << 20
-	// maxReplacedValues and maxReplacedKeys limit Configuration.Replaced.
-	maxReplacedValues, maxReplacedKeys = 20, 10_000
 )
 
 // Preview returns the table after a change of the configuration, without modifying t.
@@ -215,14 +216,4 @@ func (t *Table) addVersion(c *ApplyConfiguration) {
 	isUnused := func(name string) bool { return strings.HasPrefix(name, FilePrefix) && !used[name] }
 	maps.DeleteFunc(t.Documents, func(name string, _ ConfigDocument) bool { return isUnused(name) })
 	maps.DeleteFunc(t.Uploads, func(name string, _ DocumentUpload) bool { return isUnused(name) })
-
-	replaced := map[string][]string{}
-	if len(config.Replaced) < maxReplacedKeys {
-		maps.Copy(replaced, config.Replaced)
-	}
-	for key, digest := range c.Replaced {
-		all := append(slices.DeleteFunc(slices.Clone(replaced[key]), func(old string) bool { return old == digest }), digest)
-		replaced[key] = all[max(0, len(all)-maxReplacedValues):]
-	}
-	config.Replaced = replaced
 }

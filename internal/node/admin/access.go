@@ -3,12 +3,16 @@ package admin
 import (
 	"cmp"
 	"context"
+	"errors"
+	"maps"
 	"net/http"
+	"slices"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/access"
 	"github.com/millrace-mq/millrace/internal/node/configuration"
 	"github.com/millrace-mq/millrace/internal/platform/clock"
+	"github.com/millrace-mq/millrace/internal/platform/secrets"
 )
 
 // AccessInfo describes the sources of users and permissions.
@@ -20,17 +24,28 @@ type AccessInfo struct {
 
 // ReloadReport describes the result of a reload on one node.
 type ReloadReport struct {
-	Node            string   `json:"node"`
-	Applied         []string `json:"applied,omitempty" doc:"Changed settings that are now in effect."`
-	RestartRequired []string `json:"restart_required,omitempty" doc:"Changed settings that keep their old value until the node restarts."`
-	Unapplied       []string `json:"unapplied,omitempty" doc:"Cluster settings in the node's own configuration that were never applied. A reload in a cluster does not apply them."`
-	Certificates    []string `json:"certificates,omitempty" doc:"Listeners whose certificates were reloaded."`
-	Error           string   `json:"error,omitempty" doc:"Reason why the reload failed on this node."`
+	Node            string            `json:"node"`
+	Applied         []string          `json:"applied,omitempty" doc:"Changed settings that are now in effect."`
+	RestartRequired []string          `json:"restart_required,omitempty" doc:"Changed settings that keep their old value until the node restarts."`
+	Unapplied       []string          `json:"unapplied,omitempty" doc:"Cluster settings that were edited in the node's own configuration, and are not in effect. A reload in a cluster does not apply them."`
+	Invalid         string            `json:"invalid,omitempty" doc:"Errors in those settings."`
+	Unavailable     map[string]string `json:"unavailable,omitempty" doc:"Features that lack a secret or file on this node, each with the error."`
+	Certificates    []string          `json:"certificates,omitempty" doc:"Listeners whose certificates were reloaded."`
+	Error           string            `json:"error,omitempty" doc:"Reason why the reload failed on this node."`
+}
+
+// UnavailableError returns the errors of r.Unavailable, or nil.
+func (r *ReloadReport) UnavailableError() error {
+	var errs []error
+	for _, feature := range slices.Sorted(maps.Keys(r.Unavailable)) {
+		errs = append(errs, errors.New(r.Unavailable[feature]))
+	}
+	return errors.Join(errs...)
 }
 
 // Reloaded is the response to a reload request.
 type Reloaded struct {
-	Status  string         `json:"status" enum:"reloaded,restart_required,unapplied,incomplete" doc:"Result of the reload. 'restart_required': some changed settings take effect only after a restart. 'unapplied': a file has cluster settings that need 'millrace config apply'. 'incomplete': a node failed to reload or did not respond."`
+	Status  string         `json:"status" enum:"reloaded,restart_required,unapplied,incomplete" doc:"Result of the reload. 'restart_required': some changed settings take effect only after a restart. 'unapplied': a file has cluster settings that need 'millrace config apply'. 'incomplete': a node failed to reload, lacks a secret or file, or did not respond."`
 	Nodes   []ReloadReport `json:"nodes"`
 	Missing []string       `json:"missing,omitempty" doc:"Cluster nodes that did not respond. They may not have reloaded."`
 }
@@ -53,11 +68,13 @@ func (a *api) access(context.Context, *struct{}) (AccessInfo, error) {
 // reloadTimeout is how long a node may take to reload.
 const reloadTimeout = 30 * time.Second
 
-func (nc *NodeComponents) localReload(context.Context, *struct{}) (*ReloadReport, error) {
-	report, err := nc.ReloadNode()
+type reloadRequest struct{ IgnoresEdits bool }
+
+func (nc *NodeComponents) localReload(_ context.Context, q *reloadRequest) (*ReloadReport, error) {
+	report, err := nc.ReloadNode(q.IgnoresEdits)
 	report.Node = nc.Name
 	if err != nil {
-		report.Error = err.Error()
+		report.Error = secrets.Mask(err.Error())
 	}
 	return &report, nil
 }
@@ -65,14 +82,15 @@ func (nc *NodeComponents) localReload(context.Context, *struct{}) (*ReloadReport
 // reload makes nodes reload their files. It responds with status 422 if the request addressed only
 // one node and the reload failed there.
 func (a *api) reload(ctx context.Context, in *struct {
-	Node string `query:"node" doc:"Node to reload. The default is the node that receives the request."`
-	All  bool   `query:"all" doc:"Whether to reload all nodes of a cluster. Each reads its own files."`
+	Node        string `query:"node" doc:"Node to reload. The default is the node that receives the request."`
+	All         bool   `query:"all" doc:"Whether to reload all nodes of a cluster. Each reads its own files."`
+	IgnoreEdits bool   `query:"ignore_edits" doc:"Whether to stop reporting the current edits of cluster settings in the node's own configuration, without applying them."`
 }) (out Reloaded, err error) {
 	call := peerCall{method: "Reload", node: in.Node, timeout: reloadTimeout}
 	if !in.All {
 		call.node = cmp.Or(in.Node, a.Name)
 	}
-	all, missing, err := callNodes(ctx, &a.NodeComponents, call, &struct{}{}, a.localReload)
+	all, missing, err := callNodes(ctx, &a.NodeComponents, call, &reloadRequest{in.IgnoreEdits}, a.localReload)
 	if err != nil {
 		return out, err
 	}
@@ -83,7 +101,7 @@ func (a *api) reload(ctx context.Context, in *struct {
 			return out, &Failure{Message: r.value.Error, Code: "invalid", status: http.StatusUnprocessableEntity}
 		}
 		out.Nodes = append(out.Nodes, *r.value)
-		failed = failed || r.value.Error != ""
+		failed = failed || r.value.Error != "" || len(r.value.Unavailable) > 0
 		if len(r.value.Unapplied) > 0 {
 			out.Status = "unapplied"
 		} else if len(r.value.RestartRequired) > 0 && out.Status == "reloaded" {

@@ -81,7 +81,7 @@ type RuleFile struct {
 type RuleChange struct {
 	Text    string `json:"text"`
 	Version string `json:"version" doc:"Version of the content being replaced. The request fails if the file has changed since. Omit it for the first rules."`
-	Confirm bool   `json:"confirm,omitempty" doc:"Whether to accept a text without any rule."`
+	Confirm bool   `json:"confirm,omitempty" doc:"Must be true, because every change of the ACL rules needs a confirmation."`
 }
 
 // Question holds the parameters of a permission test. Exactly one of Publish, Subscribe and Receive
@@ -253,7 +253,7 @@ func contentVersion(text []byte) string {
 
 func (a *api) setRules(ctx context.Context, in *struct{ Body RuleChange }) (RuleFile, error) {
 	c := &in.Body
-	_, err := a.ChangeConfig(ctx, callerFromContext(ctx).describe(), c.Confirm, func(current *configuration.State) (configuration.Content, error) {
+	_, err := a.ChangeConfig(ctx, callerFromContext(ctx).describe(), confirmationOf(false, c.Confirm), func(current *configuration.State) (configuration.Content, error) {
 		next, old := current.Clone(), current.Files[configuration.RulesKey]
 		if old.Name != "" && contentVersion([]byte(old.Text)) != c.Version || old.Name == "" && c.Version != "" {
 			return next, Conflict(errRulesChanged)

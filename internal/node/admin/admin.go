@@ -93,7 +93,7 @@ type NodeComponents struct {
 	Zone          string
 	CheckReady    func() error // like Options.Ready
 	// ReloadNode reloads settings, users and certificates, and returns what changed.
-	ReloadNode func() (ReloadReport, error)
+	ReloadNode func(ignoresEdits bool) (ReloadReport, error)
 	Config     Configurator
 	Past       *historyservice.History // nil if message history is disabled
 	// Users authenticates password logins. It is nil if an embedding program replaced

@@ -2,6 +2,7 @@ package admin
 
 import (
 	"context"
+	"fmt"
 	"slices"
 	"sync"
 
@@ -137,7 +138,12 @@ func (a *api) compareReplicas(ctx context.Context, in *struct {
 	return page, err
 }
 
-func (a *api) rebalance(ctx context.Context, _ *struct{}) error { return a.Replicas.Rebalance(ctx) }
+func (a *api) rebalance(ctx context.Context, _ *struct{}) error {
+	if a.Member != nil && len(a.Member.ListForeignContacts()) > 0 {
+		return Conflict(fmt.Errorf("cluster.join: %s belongs to another cluster; correct the list, or empty the data directory of the node that should join", a.Member.ListForeignContacts()[0]))
+	}
+	return a.Replicas.Rebalance(ctx)
+}
 
 // transfer is the body of a leadership transfer request.
 type transfer struct {

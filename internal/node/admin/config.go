@@ -13,9 +13,11 @@ import (
 	"strings"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/access"
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/node/configuration"
+	"github.com/millrace-mq/millrace/internal/platform/secrets"
 )
 
 // A Configurator gives the API access to a node's settings. It is safe for concurrent use.
@@ -27,8 +29,9 @@ type Configurator interface {
 	ReadOwn() (*configuration.Own, error)
 	// Check validates cluster settings on this node.
 	Check(config.Document) (ConfigCheck, error)
-	// Apply returns when this node has tried to put its copy into effect.
-	Apply()
+	// Apply returns when this node has tried to put its copy into effect. If rereads is true, it
+	// also reads the secrets and files of a version that is already in effect.
+	Apply(rereads bool)
 	Status() *ConfigStatus
 }
 
@@ -41,11 +44,14 @@ type ConfigCheck struct {
 
 // ConfigStatus describes the settings of one node.
 type ConfigStatus struct {
-	Node            string   `json:"node"`
-	Version         uint64   `json:"version" doc:"Version of the cluster settings that is in effect."`
-	RestartRequired []string `json:"restart_required,omitempty" doc:"Changed settings that keep their old value until the node restarts."`
-	Unapplied       []string `json:"unapplied,omitempty" doc:"Cluster settings in the node's own configuration that were never applied."`
-	Error           string   `json:"error,omitempty" doc:"Reason why the current version is not in effect."`
+	Node            string            `json:"node"`
+	Version         uint64            `json:"version" doc:"Version of the cluster settings that is in effect."`
+	RestartRequired []string          `json:"restart_required,omitempty" doc:"Changed settings that keep their old value until the node restarts."`
+	Unapplied       []string          `json:"unapplied,omitempty" doc:"Cluster settings that were edited in the node's own configuration, and are not in effect."`
+	Invalid         string            `json:"invalid,omitempty" doc:"Errors in those settings."`
+	ReloadError     string            `json:"reload_error,omitempty" doc:"Reason why the last reload has failed."`
+	Unavailable     map[string]string `json:"unavailable,omitempty" doc:"Features that lack a secret or file on this node, each with the error."`
+	Error           string            `json:"error,omitempty" doc:"Reason why the current version is not in effect."`
 
 	Settings []config.Setting `json:"-"`
 }
@@ -53,17 +59,18 @@ type ConfigStatus struct {
 // ConfigChange is a request to change the cluster settings. At most one of Settings, Own and
 // Rollback replaces them all. Unset and Set apply afterwards.
 type ConfigChange struct {
-	Version  *uint64           `json:"version,omitempty" doc:"Version that the change is based on. The request fails if that is not the current one."`
-	Settings map[string]any    `json:"settings,omitzero" doc:"All cluster settings, by key. An entry, such as quotas.NAME, has the value {}."`
-	Own      bool              `json:"own,omitempty" doc:"Whether to take all cluster settings from the configuration of the node that receives the request."`
-	Rollback *uint64           `json:"rollback,omitempty" doc:"Earlier version whose settings to restore."`
-	Unset    []string          `json:"unset,omitempty" doc:"Keys of settings to reset to their defaults, or of entries to remove."`
-	Set      map[string]string `json:"set,omitempty" doc:"Values by key, in the syntax of the flag --set."`
-	Users    *string           `json:"users,omitempty" doc:"Content of the file that access.users names. Required if that name changes."`
-	Rules    *string           `json:"rules,omitempty" doc:"Content of the file that access.rules names. Required if that name changes."`
-	DryRun   bool              `json:"dry_run,omitempty" doc:"Whether to validate and preview the change without applying it."`
-	Confirm  bool              `json:"confirm,omitempty" doc:"Whether to apply the change even if it has losses."`
-	Comment  string            `json:"comment,omitempty" doc:"Note for the history, up to 200 bytes."`
+	Version      *uint64           `json:"version,omitempty" doc:"Version that the change is based on. The request fails if that is not the current one."`
+	Settings     map[string]any    `json:"settings,omitzero" doc:"All cluster settings, by key. An entry, such as quotas.NAME, has the value {}. A masked secret keeps its current value."`
+	Own          bool              `json:"own,omitempty" doc:"Whether to take all cluster settings from the configuration of the node that receives the request."`
+	Rollback     *uint64           `json:"rollback,omitempty" doc:"Earlier version whose settings to restore."`
+	Unset        []string          `json:"unset,omitempty" doc:"Keys of settings to reset to their defaults, or of entries to remove."`
+	Set          map[string]string `json:"set,omitempty" doc:"Values by key, in the syntax of the flag --set."`
+	Users        *string           `json:"users,omitempty" doc:"Content of the file that access.users names. Required if that name changes."`
+	Rules        *string           `json:"rules,omitempty" doc:"Content of the file that access.rules names. Required if that name changes."`
+	DryRun       bool              `json:"dry_run,omitempty" doc:"Whether to validate and preview the change without applying it."`
+	Confirm      bool              `json:"confirm,omitempty" doc:"Whether to apply the change even if it has risks or losses."`
+	ConfirmRisks bool              `json:"confirm_risks,omitempty" doc:"Whether to apply the change even if it has risks. It still fails if it has losses."`
+	Comment      string            `json:"comment,omitempty" doc:"Note for the history, up to 200 bytes."`
 }
 
 // ConfigResult is the preview or the result of a ConfigChange.
@@ -71,7 +78,9 @@ type ConfigResult struct {
 	Previous uint64          `json:"previous" doc:"Version that the change is based on."`
 	Version  uint64          `json:"version" doc:"Current version. It equals 'previous' unless the change was applied."`
 	Changes  []config.Change `json:"changes"`
-	Losses   []string        `json:"losses,omitempty" doc:"Messages and protections that the change removes. The change needs 'confirm' then."`
+	Losses   []string        `json:"losses,omitempty" doc:"Messages that the change deletes. The change needs 'confirm' then."`
+	Risks    []string        `json:"risks,omitempty" doc:"Parts of the change that are not known to be harmless, such as any change to an access setting. The change needs 'confirm_risks' or 'confirm' then."`
+	Warnings []string        `json:"warnings,omitempty" doc:"Notes that need no confirmation, such as on literal secrets."`
 	Nodes    []ConfigStatus  `json:"nodes,omitempty" doc:"State of each node after the change."`
 	Missing  []string        `json:"missing,omitempty" doc:"Cluster nodes that did not respond. They apply the change when they catch up."`
 }
@@ -87,14 +96,54 @@ type ConfigVersion struct {
 
 // ConfigExport holds one version of the cluster settings.
 type ConfigExport struct {
-	Version uint64 `json:"version"`
-	Text    string `json:"text" doc:"The settings as YAML. Secrets are masked unless they are references."`
+	Version   uint64 `json:"version"`
+	Text      string `json:"text" doc:"The settings as YAML, with the password file and the ACL rules. Secrets are masked unless they are references."`
+	HasHashes bool   `json:"has_password_hashes" doc:"Whether the text contains password hashes."`
 }
 
 // ConfirmHint ends the message of a Failure with the code "unconfirmed".
 const ConfirmHint = "; confirm it to apply it"
 
 const maxConfigComment = 200
+
+// Confirmation is what the author of a change has confirmed.
+type Confirmation int
+
+// Each Confirmation includes the previous ones.
+const (
+	ConfirmsNothing Confirmation = iota
+	ConfirmsRisks                // see ConfigResult.Risks
+	ConfirmsAll                  // also ConfigResult.Losses
+)
+
+func confirmationOf(all, risks bool) Confirmation {
+	switch {
+	case all:
+		return ConfirmsAll
+	case risks:
+		return ConfirmsRisks
+	}
+	return ConfirmsNothing
+}
+
+// Unconfirmed describes what the change still needs a confirmation for, or returns "".
+func (r *ConfigResult) Unconfirmed(given Confirmation) string {
+	const maxRisks = 5
+	var parts []string
+	if given < ConfirmsAll {
+		parts = slices.Clone(r.Losses)
+	}
+	if given < ConfirmsRisks {
+		parts = append(parts, r.Risks[:min(len(r.Risks), maxRisks)]...)
+		if more := len(r.Risks) - maxRisks; more > 0 {
+			parts = append(parts, fmt.Sprintf("changes %d more settings", more))
+		}
+	}
+	if len(parts) == 0 {
+		return ""
+	}
+	return "the change " + strings.Join(parts, ", and ")
+}
 
 func (a *api) registerConfigEndpoints() {
 	const c = prefix + "config"
@@ -130,7 +179,7 @@ func (a *api) changeConfig(ctx context.Context, in *struct{ Body ConfigChange })
 		return result, err
 	}
 	p.Author, p.Comment = callerFromContext(ctx).describe(), c.Comment
-	return result, a.commit(ctx, p, c.Confirm, &result)
+	return result, a.commit(ctx, p, confirmationOf(c.Confirm, c.ConfirmRisks), &result)
 }
 
 // edit returns the settings that a request asks for.
@@ -148,8 +197,12 @@ func (a *api) edit(current *configuration.State, c *ConfigChange) (next configur
 			text, _ := json.Marshal(value) // it was decoded from JSON
 			next.Settings[key] = string(text)
 		}
+		next.Settings.Unmask(current.Settings)
 	case c.Own:
 		own, err := a.Config.ReadOwn()
+		if err == nil {
+			err = own.Problem()
+		}
 		if err != nil {
 			return next, Invalid("%v", err)
 		}
@@ -200,15 +253,15 @@ func attachFile(c configuration.Content, key, name string, text *string) error {
 	return nil
 }
 
-// ChangeConfig validates a change of the cluster settings on all nodes, and applies it. Unless
-// isConfirmed is true, it refuses a change with losses.
-func (nc *NodeComponents) ChangeConfig(ctx context.Context, author string, isConfirmed bool, edit Edit) (ConfigResult, error) {
+// ChangeConfig validates a change of the cluster settings on all nodes, and applies it. It refuses
+// a change whose risks or losses are not confirmed.
+func (nc *NodeComponents) ChangeConfig(ctx context.Context, author string, given Confirmation, edit Edit) (ConfigResult, error) {
 	p, result, err := nc.propose(ctx, edit)
 	if err != nil {
 		return result, err
 	}
 	p.Author = author
-	return result, nc.commit(ctx, p, isConfirmed, &result)
+	return result, nc.commit(ctx, p, given, &result)
 }
 
 type checkConfigRequest struct{ Settings config.Document }
@@ -216,7 +269,7 @@ type checkConfigRequest struct{ Settings config.Document }
 func (nc *NodeComponents) localCheckConfig(_ context.Context, q *checkConfigRequest) (*ConfigCheck, error) {
 	check, err := nc.Config.Check(q.Settings)
 	if err != nil {
-		check.Error = err.Error()
+		check.Error = secrets.Mask(err.Error())
 	}
 	return &check, nil
 }
@@ -239,10 +292,8 @@ func (nc *NodeComponents) propose(ctx context.Context, edit Edit) (p *configurat
 	if nc.Member == nil {
 		p.FileKeys = current.Version.FileKeys
 	}
-	for _, key := range p.FileKeys {
-		if p.Settings[key] != current.Settings[key] || p.Files[key] != current.Files[key] {
-			return nil, result, ReadOnly("%s is set by the node's own configuration; change it there, and reload", key)
-		}
+	if err := nc.checkFileKeys(p); err != nil {
+		return nil, result, err
 	}
 	if err := p.CheckFiles(current.Content); err != nil {
 		return nil, result, Invalid("%v", err)
@@ -251,7 +302,10 @@ func (nc *NodeComponents) propose(ctx context.Context, edit Edit) (p *configurat
 	if err = cmp.Or(err, nc.reportProblems(all)); err != nil {
 		return nil, result, err
 	}
-	known := current.Settings.References()
+	known := map[config.Reference]string{} // a rollback must work while a node is down
+	for _, v := range current.Versions() {
+		maps.Copy(known, v.Settings.References())
+	}
 	for r, key := range p.Settings.References() {
 		if known[r] == "" && len(missing) > 0 {
 			text := fmt.Sprintf("%s: every node must allow the %s %s; try again when all nodes are up, or remove those that are gone", key, r.Kind, r.Name)
@@ -270,7 +324,33 @@ func (nc *NodeComponents) propose(ctx context.Context, edit Edit) (p *configurat
 	if excess > 0 {
 		result.Losses = append(result.Losses, fmt.Sprintf("lets new messages displace %d messages that sessions have queued", excess))
 	}
+	result.Risks = p.ListRisks()
+	for _, key := range current.Settings.ListLiteralSecrets(p.Settings) {
+		result.Warnings = append(result.Warnings, key+" has a literal secret, which is stored on each node and in backups; to avoid that, use a reference such as ${file:PATH}")
+	}
 	return p, result, nil
+}
+
+// checkFileKeys returns an error if a proposal changes what the file of a standalone node sets.
+// That includes a key that the file has gained since the last reload. It would otherwise count as a
+// setting from the API, and outlive its removal from the file.
+func (nc *NodeComponents) checkFileKeys(p *configuration.Proposal) error {
+	changes := func(key string) bool {
+		return p.Settings[key] != p.From.Settings[key] || p.Files[key] != p.From.Files[key]
+	}
+	if i := slices.IndexFunc(p.FileKeys, changes); i >= 0 {
+		return ReadOnly("%s is set by the node's own configuration; change it there, and run `millrace reload`", p.FileKeys[i])
+	} else if nc.Member != nil {
+		return nil
+	}
+	if own, err := nc.Config.ReadOwn(); err == nil { // otherwise it cannot be reloaded either
+		for _, key := range slices.Sorted(maps.Keys(own.Settings)) {
+			if changes(key) {
+				return ReadOnly("%s is set by the node's own configuration; to apply that, run `millrace reload`", key)
+			}
+		}
+	}
+	return nil
 }
 
 // reportProblems returns the validation errors of the nodes, or nil. It names the nodes unless all
@@ -292,10 +372,9 @@ func (nc *NodeComponents) reportProblems(all []nodeResponse[ConfigCheck]) error 
 }
 
 // commit applies a proposal, and completes its preview.
-func (nc *NodeComponents) commit(ctx context.Context, p *configuration.Proposal, isConfirmed bool, result *ConfigResult) (err error) {
-	if len(result.Losses) > 0 && !isConfirmed {
-		text := "the change " + strings.Join(result.Losses, ", and ") + ConfirmHint
-		return &Failure{Message: text, Code: "unconfirmed", status: http.StatusConflict}
+func (nc *NodeComponents) commit(ctx context.Context, p *configuration.Proposal, given Confirmation, result *ConfigResult) (err error) {
+	if text := result.Unconfirmed(given); text != "" {
+		return &Failure{Message: text + ConfirmHint, Code: "unconfirmed", status: http.StatusConflict}
 	}
 	if result.Version, err = nc.Config.Store().Commit(ctx, p); errors.Is(err, catalog.ErrOutdated) {
 		return errConfigChanged
@@ -303,10 +382,11 @@ func (nc *NodeComponents) commit(ctx context.Context, p *configuration.Proposal,
 		return err
 	}
 	callerFromContext(ctx).addAuditField("version", result.Version)
-	nc.Config.Apply()
+	nc.Config.Apply(false)
 	nc.Replicas.AwaitNodes(ctx)
-	// This node responds.
-	all, missing, _ := callNodes(ctx, nc, peerCall{method: "ConfigStatus"}, &struct{}{}, nc.localConfigStatus)
+	// A secret or file may have changed although the settings have not. This node responds.
+	request := &configStatusRequest{Rereads: result.Version == result.Previous}
+	all, missing, _ := callNodes(ctx, nc, peerCall{method: "ConfigStatus", timeout: checkTimeout}, request, nc.localConfigStatus)
 	result.Missing = missing
 	for _, r := range all {
 		result.Nodes = append(result.Nodes, *r.value)
@@ -317,13 +397,18 @@ func (nc *NodeComponents) commit(ctx context.Context, p *configuration.Proposal,
 	return nil
 }
 
-func (nc *NodeComponents) localConfigStatus(context.Context, *struct{}) (*ConfigStatus, error) {
+type configStatusRequest struct{ Rereads bool }
+
+func (nc *NodeComponents) localConfigStatus(_ context.Context, q *configStatusRequest) (*ConfigStatus, error) {
+	if q.Rereads {
+		nc.Config.Apply(true)
+	}
 	return nc.Config.Status(), nil
 }
 
 // setKeys changes single settings for a request that is about something else, such as a queue.
-func (a *api) setKeys(ctx context.Context, isConfirmed bool, values config.Document) error {
-	_, err := a.ChangeConfig(ctx, callerFromContext(ctx).describe(), isConfirmed, func(current *configuration.State) (configuration.Content, error) {
+func (a *api) setKeys(ctx context.Context, given Confirmation, values config.Document) error {
+	_, err := a.ChangeConfig(ctx, callerFromContext(ctx).describe(), given, func(current *configuration.State) (configuration.Content, error) {
 		next := current.Clone()
 		maps.Copy(next.Settings, values)
 		return next, nil
@@ -355,7 +440,12 @@ func (a *api) exportConfig(_ context.Context, in *struct {
 		return out, NotFound("version %d of the settings is not kept", out.Version)
 	}
 	var text bytes.Buffer
-	err = content.Settings.WriteYAML(&text)
+	fmt.Fprintf(&text, "# Version %d of the cluster settings\n", out.Version)
+	rules := content.Files[configuration.RulesKey]
+	if out.HasHashes = content.Files[configuration.UsersKey].Text != "" || access.RedactRules(rules.Text, rules.Name) != rules.Text; out.HasHashes {
+		text.WriteString("# This file contains password hashes. Store it securely.\n")
+	}
+	err = content.Settings.WriteYAML(&text, content.Texts())
 	out.Text = text.String()
 	return out, err
 }

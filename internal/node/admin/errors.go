@@ -16,6 +16,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/cluster/replog"
 	"github.com/millrace-mq/millrace/internal/connector"
 	"github.com/millrace-mq/millrace/internal/node/historyservice"
+	"github.com/millrace-mq/millrace/internal/platform/secrets"
 	"github.com/millrace-mq/millrace/internal/queues"
 	"github.com/millrace-mq/millrace/internal/store/feature"
 	"github.com/millrace-mq/millrace/internal/store/partition"
@@ -164,6 +165,8 @@ var packagePrefix = regexp.MustCompile(`(^|: )(?:(?:queue|replog): )+`)
 
 // write sends the failure as the HTTP response.
 func (f *Failure) write(w http.ResponseWriter) {
+	f = new(*f)
+	f.Message = secrets.Mask(f.Message)
 	setJSONHeaders(w)
 	if f.status == http.StatusUnauthorized {
 		w.Header().Set("WWW-Authenticate", `Bearer realm="millrace"`)

@@ -237,7 +237,7 @@ func (a *api) createQueue(ctx context.Context, in *struct{ Body newQueue }) (out
 
 func (a *api) alterQueue(ctx context.Context, in *struct {
 	QueueParams
-	Confirm bool `query:"confirm" doc:"Whether to change a declared queue even if that drops messages."`
+	Confirm bool `query:"confirm" doc:"Whether to change a declared queue even if that drops messages or removes a capture filter."`
 	Body    settings
 }) (Queue, error) {
 	callerFromContext(ctx).addAuditField("settings", truncate(string(in.Body.raw), maxEventText))
@@ -257,7 +257,9 @@ func (a *api) alterQueue(ctx context.Context, in *struct {
 		return Queue{}, ReadOnly("connector %s defines this queue; change the settings in connectors.%[1]s", name)
 	}
 	if len(values) > 0 {
-		if err := a.setKeys(ctx, in.Confirm, values); err != nil {
+		// As for any other queue, the request itself confirms the rest.
+		keepsCaptures := slices.Equal(next.Capture, r.Settings.Capture)
+		if err := a.setKeys(ctx, confirmationOf(in.Confirm, keepsCaptures), values); err != nil {
 			return Queue{}, err
 		}
 	}

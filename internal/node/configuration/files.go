@@ -21,8 +21,8 @@ import (
 
 // The settings that name a file whose content belongs to the cluster settings.
 const (
-	UsersKey = "access.users"
-	RulesKey = "access.rules"
+	UsersKey = config.UsersKey
+	RulesKey = config.RulesKey
 )
 
 // defaultNames holds the name that each of those files can have in the data directory.
@@ -109,19 +109,35 @@ func pathIn(cfg *config.Config, key string) string {
 	return cfg.Access.Rules
 }
 
-// ReadContent returns the settings together with the files that they name.
-func ReadContent(settings config.Document) (Content, error) {
+// ReadContent returns the settings together with the files that they name. contents is the result
+// of config.Config.FileContents.
+func ReadContent(settings config.Document, contents map[string]string) (Content, error) {
 	c, cfg := Content{Settings: settings}.Clone(), settings.Unresolved()
 	for key := range defaultNames {
-		if err := c.readFile(key, pathIn(cfg, key)); err != nil {
+		if err := c.readFile(key, pathIn(cfg, key), contents); err != nil {
 			return c, err
 		}
 	}
 	return c, nil
 }
 
-func (c Content) readFile(key, path string) error {
-	if path == "" {
+// Texts returns the content of the files, by key.
+func (c Content) Texts() map[string]string {
+	texts := map[string]string{}
+	for key, f := range c.Files {
+		texts[key] = f.Text
+	}
+	return texts
+}
+
+func (c Content) readFile(key, path string, contents map[string]string) error {
+	switch text, isInline := contents[key]; {
+	case path == "" && isInline:
+		return fmt.Errorf("%s: file_contents has this file, but the setting is missing; restore the setting, or remove the content", key)
+	case path == "":
+		return nil
+	case isInline:
+		c.SetFile(key, NewFile(path, text))
 		return nil
 	}
 	text, err := os.ReadFile(path)
@@ -136,41 +152,65 @@ func (c Content) readFile(key, path string) error {
 
 // CheckFiles parses the files, except for those that previous has too.
 func (c Content) CheckFiles(previous Content) error {
-	var errs []error
-	for _, key := range []string{UsersKey, RulesKey} {
-		var err error
-		switch f := c.Files[key]; {
-		case f.Name == "" || f == previous.Files[key]:
-		case key == UsersKey:
-			_, err = users.Parse(f.Text, f.Name)
-		default:
-			_, err = access.ParseRules([]byte(f.Text), f.Name)
-		}
-		if err != nil {
-			errs = append(errs, fmt.Errorf("%s: %w", key, err))
-		}
+	return errors.Join(c.checkFile(UsersKey, previous), c.checkFile(RulesKey, previous))
+}
+
+func (c Content) checkFile(key string, previous Content) (err error) {
+	switch f := c.Files[key]; {
+	case f.Name == "" || f == previous.Files[key]:
+	case key == UsersKey:
+		_, err = users.Parse(f.Text, f.Name)
+	default:
+		_, err = access.ParseRules([]byte(f.Text), f.Name)
 	}
-	return errors.Join(errs...)
+	if err != nil {
+		return fmt.Errorf("%s: %w", key, err)
+	}
+	return nil
 }
 
 // Own is a node's own configuration, from its file, variables and flags.
 type Own struct {
 	Config *config.Config
 	Content
+	invalid map[string]error // by the key of a cluster setting
 }
 
-// ReadOwn reads the files that cfg names. hasDataDir is false if node.data_dir is not on a disk.
-func ReadOwn(cfg *config.Config, hasDataDir bool) (*Own, error) {
+// Problem returns the errors in the cluster settings, or nil. The node can then only run the
+// settings that its cluster already has.
+func (o *Own) Problem() error {
+	var errs []error
+	for _, key := range slices.Sorted(maps.Keys(o.invalid)) {
+		errs = append(errs, o.invalid[key])
+	}
+	return errors.Join(errs...)
+}
+
+// ReadOwn validates cfg, and reads the files that it names. hasDataDir is false if node.data_dir is
+// not on a disk. The files that previous has too are not parsed again; it may be nil. If
+// cluster.address is set, errors in the cluster settings are left to Own.Problem.
+func ReadOwn(cfg *config.Config, hasDataDir bool, previous *Own) (*Own, error) {
+	nodeErr, invalid := cfg.ValidateByScope()
 	cfg = cfg.Completed()
-	own := &Own{cfg, Content{Settings: cfg.Document()}.Clone()}
+	own := &Own{cfg, Content{Settings: cfg.Document()}.Clone(), map[string]error{}}
+	for _, e := range invalid {
+		own.invalid[e.Key] = errors.Join(own.invalid[e.Key], e)
+	}
+	var parsed Content
+	if previous != nil && len(previous.invalid) == 0 {
+		parsed = previous.Content
+	}
 	for key := range defaultNames {
 		path := pathIn(cfg, key)
 		if hasDataDir {
 			path = Path(cfg, key)
 		}
-		if err := own.readFile(key, path); err != nil {
-			return nil, err
+		if err := cmp.Or(own.readFile(key, path, cfg.FileContents()), own.checkFile(key, parsed)); err != nil {
+			own.invalid[key] = err
 		}
+	}
+	if nodeErr != nil || cfg.Cluster.Address == "" && len(own.invalid) > 0 {
+		return nil, errors.Join(nodeErr, own.Problem())
 	}
 	return own, nil
 }

@@ -4,8 +4,11 @@ import (
 	"fmt"
 	"maps"
 	"path/filepath"
+	"reflect"
 	"slices"
 	"strings"
+
+	"github.com/rogpeppe/go-internal/diff"
 
 	"github.com/millrace-mq/millrace/internal/access"
 	"github.com/millrace-mq/millrace/internal/access/users"
@@ -19,48 +22,57 @@ func (c Content) Diff(next Content) []config.Change {
 	all := c.Settings.Diff(next.Settings)
 	for _, key := range []string{UsersKey, RulesKey} {
 		old, f := c.Files[key], next.Files[key]
-		if old.Document == f.Document || old.Name == "" || f.Name == "" {
+		if old.Document == f.Document {
 			continue
 		}
 		all = slices.DeleteFunc(all, func(change config.Change) bool { return change.Key == key })
-		added, removed := countChangedLines(old.Text, f.Text)
-		summary := fmt.Sprintf("lines: +%d -%d", added, removed)
+		lines := listChangedRules(old, f)
 		if key == UsersKey {
-			summary += describeUsers("adds", f, old) + describeUsers("removes", old, f)
+			lines = listChangedUsers(old, f)
 		}
-		all = append(all, config.Change{Key: key, Action: "change", Old: old.Name, New: fmt.Sprintf("%s (%s)", f.Name, summary)})
+		if more := len(lines) - maxPreviewLines; more > 0 {
+			lines = append(lines[:maxPreviewLines], fmt.Sprintf("and %d more", more))
+		}
+		all = append(all, config.Change{Key: key, Action: "change", Old: old.Name, New: f.Name, Lines: lines})
 	}
 	slices.SortFunc(all, func(a, b config.Change) int { return strings.Compare(a.Key, b.Key) })
 	return all
 }
 
-// describeUsers names the first users of the password file f that other lacks, or returns "".
-func describeUsers(verb string, f, other AccessFile) string {
-	const maxNames = 10
-	all, _ := users.Parse(f.Text, f.Name) // CheckFiles reports errors
-	known, _ := users.Parse(other.Text, other.Name)
-	names := slices.DeleteFunc(slices.Sorted(maps.Keys(all)), func(name string) bool { return known[name] != nil })
-	if len(names) > maxNames {
-		names = append(names[:maxNames:maxNames], fmt.Sprintf("and %d more", len(names)-maxNames))
-	} else if len(names) == 0 {
-		return ""
+// maxPreviewLines limits config.Change.Lines.
+const maxPreviewLines = 50
+
+// listChangedUsers names the users that differ between two password files, without their hashes.
+// Removed users come first.
+func listChangedUsers(old, next AccessFile) (lines []string) {
+	before, _ := users.Parse(old.Text, old.Name) // CheckFiles reports errors
+	after, _ := users.Parse(next.Text, next.Name)
+	for _, name := range slices.Sorted(maps.Keys(before)) {
+		if after[name] == nil {
+			lines = append(lines, "- "+name)
+		}
 	}
-	return "; " + verb + " " + strings.Join(names, ", ")
+	for _, name := range slices.Sorted(maps.Keys(after)) {
+		if before[name] == nil {
+			lines = append(lines, "+ "+name)
+		} else if !reflect.DeepEqual(before[name], after[name]) {
+			lines = append(lines, "~ "+name)
+		}
+	}
+	return lines
 }
 
-// countChangedLines ignores the order of the lines.
-func countChangedLines(old, next string) (added, removed int) {
-	counts := map[string]int{}
-	for line := range strings.Lines(old) {
-		counts[strings.TrimSpace(line)]--
+// listChangedRules returns the lines that differ between two ACL files. The order of rules matters,
+// so a moved one is listed as removed and added.
+func listChangedRules(old, next AccessFile) (lines []string) {
+	text := func(f AccessFile) []byte { return []byte(access.RedactRules(f.Text, f.Name)) }
+	_, hunks, _ := strings.Cut(string(diff.Diff("old", text(old), "new", text(next))), "\n@@")
+	for line := range strings.Lines(hunks) {
+		if content := strings.TrimSpace(line[1:]); content != "" && (line[0] == '+' || line[0] == '-') {
+			lines = append(lines, line[:1]+" "+content)
+		}
 	}
-	for line := range strings.Lines(next) {
-		counts[strings.TrimSpace(line)]++
-	}
-	for _, n := range counts {
-		added, removed = added+max(n, 0), removed+max(-n, 0)
-	}
-	return added, removed
+	return lines
 }
 
 // CheckReferences returns an error if the settings make a node use a file, a variable or a program
@@ -89,12 +101,21 @@ func isAllowed(r config.Reference, n *config.Node) bool {
 	})
 }
 
-// ListLosses describes the messages and protections that a proposal would remove. It returns an
-// error if the catalog would reject the proposal.
+// ListLosses describes the messages that a proposal would delete. It returns an error if the
+// catalog would reject the proposal, or a queue would need more replicas than there are nodes.
 func (s *VersionStore) ListLosses(p *Proposal) (losses []string, err error) {
 	next, err := p.From.table.Preview(s.encode(p))
 	if err != nil {
 		return nil, err
+	}
+	for _, name := range slices.Sorted(maps.Keys(p.Config.Queues.Declared)) {
+		previous := &catalog.QueueSettings{Queue: p.Config.Queues.Defaults}
+		if old := p.From.table.FindQueue(name); old != nil {
+			previous = &old.Settings
+		}
+		if err := next.FindQueue(name).Settings.CheckReplicas(max(1, len(next.Nodes)), previous); err != nil {
+			return nil, fmt.Errorf("queues.declared.%s: %w", name, err)
+		}
 	}
 	for _, old := range p.From.table.Queues {
 		r, q := next.FindQueue(old.Name), s.Queues.Find([]byte(old.Name))
@@ -122,31 +143,36 @@ func (s *VersionStore) ListLosses(p *Proposal) (losses []string, err error) {
 	if len(p.From.table.Nodes) > next.ReplicationFactor() && next.ReplicationFactor() < p.From.table.ReplicationFactor() {
 		losses = append(losses, fmt.Sprintf("deletes all but %d replicas of the data", next.ReplicationFactor()))
 	}
-	return slices.Concat(losses, p.listRemovedFiles(), p.listRemovedChecks()), nil
+	return losses, nil
 }
 
-// listRemovedChecks describes the ways to authenticate or authorize that the proposal turns off.
-func (p *Proposal) listRemovedChecks() (losses []string) {
-	list := func(settings config.Document) map[string]bool {
-		a := &settings.Unresolved().Access
-		return map[string]bool{
-			"JWT authentication":         a.JWT.Secret != "" || a.JWT.Keys != "",
-			"HTTP authentication":        a.HTTP.URL != "",
-			"PostgreSQL authentication":  a.PostgreSQL.URL != "" && a.PostgreSQL.UserQuery != "",
-			"certificate authentication": a.CertificateUser != "none",
-			"the revocation lists":       a.CRL != "",
-			"HTTP authorization":         a.Authorization.HTTP.URL != "",
-			"PostgreSQL authorization":   a.PostgreSQL.URL != "" && a.PostgreSQL.ACLQuery != "",
+// ListRisks describes the changes of a proposal that are not known to be harmless.
+func (p *Proposal) ListRisks() (risks []string) {
+	isFile := func(key string) bool { return key == UsersKey || key == RulesKey }
+	for _, key := range []string{UsersKey, RulesKey} {
+		switch old, f := p.From.Files[key], p.Files[key]; {
+		case old == f:
+		case f.Name == "" && key == RulesKey:
+			risks = append(risks, "removes the ACL rules, so that every client may use all topics")
+		case f.Name == "":
+			risks = append(risks, "removes the password file")
+		default:
+			risks = append(risks, "changes "+key)
 		}
 	}
-	next := list(p.Settings)
-	for check, wasOn := range list(p.From.Settings) {
-		if wasOn && !next[check] {
-			losses = append(losses, "turns off "+check)
+	for _, c := range p.From.Settings.ListRisky(p.Settings) {
+		if !isFile(c.Key) {
+			risks = append(risks, c.Action+"s "+c.Key)
 		}
 	}
-	slices.Sort(losses)
-	return losses
+	// A new declaration replaces the settings of an existing queue.
+	for _, old := range p.From.table.Queues {
+		q, isDeclared := p.Config.Queues.Declared[old.Name]
+		if isDeclared && old.Declaration == nil && slices.ContainsFunc(old.Settings.Capture, func(filter string) bool { return !slices.Contains(q.Capture, filter) }) {
+			risks = append(risks, "removes a capture filter of queue "+old.Name)
+		}
+	}
+	return risks
 }
 
 func countMessages(n uint64) string {
@@ -181,25 +207,4 @@ func (s *VersionStore) countDrops(q *queues.Queue, old, next *catalog.QueueSetti
 		}
 	}
 	return n, isExact
-}
-
-func (p *Proposal) listRemovedFiles() (losses []string) {
-	hasUsers := func(f AccessFile) bool {
-		all, _ := users.Parse(f.Text, f.Name) // CheckFiles reports errors
-		return len(all) > 0
-	}
-	hasRules := func(f AccessFile) bool {
-		set, err := access.ParseRules([]byte(f.Text), f.Name)
-		return f.Name != "" && err == nil && !set.IsEmpty()
-	}
-	if old, f := p.From.Files[UsersKey], p.Files[UsersKey]; old.Document != f.Document && !hasUsers(f) && hasUsers(old) {
-		losses = append(losses, "removes all users of the password file")
-	}
-	switch old, f := p.From.Files[RulesKey], p.Files[RulesKey]; {
-	case old.Name != "" && f.Name == "":
-		losses = append(losses, "removes the ACL rules, so that every client may use all topics")
-	case old.Document != f.Document && hasRules(old) && !hasRules(f):
-		losses = append(losses, "removes all ACL rules, so that clients may use no topic")
-	}
-	return losses
 }

@@ -14,7 +14,7 @@ func TestDiffNamesUsers(t *testing.T) {
 		c.SetFile(UsersKey, NewFile("users", fmt.Sprintf("%s:%s\n", name, users.HashSecret([]byte("sesame")))))
 		return c
 	}
-	if changes := withUser("anna").Diff(withUser("ben")); len(changes) != 1 || !strings.Contains(changes[0].New, "adds ben; removes anna") {
+	if changes := withUser("anna").Diff(withUser("ben")); len(changes) != 1 || strings.Join(changes[0].Lines, ", ") != "- anna, + ben" {
 		t.Errorf("the changes are %v", changes)
 	}
 }

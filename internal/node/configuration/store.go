@@ -4,8 +4,6 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
-	"crypto/sha256"
-	"encoding/hex"
 	"errors"
 	"fmt"
 	"maps"
@@ -105,41 +103,6 @@ func (s *State) WithFile(own *Own) Content {
 	return c
 }
 
-// digest identifies the value of a key, or its absence. The path of a file does not count, because
-// it can differ between nodes.
-func (c Content) digest(key string) string {
-	sum := sha256.Sum256([]byte(key + "=" + cmp.Or(c.Files[key].Document, c.Settings[key])))
-	return hex.EncodeToString(sum[:8])
-}
-
-// listDifferences returns the keys whose values differ, sorted.
-func (c Content) listDifferences(other Content) (keys []string) {
-	all := slices.Sorted(slices.Values(slices.AppendSeq(slices.Collect(maps.Keys(c.Settings)), maps.Keys(other.Settings))))
-	return slices.DeleteFunc(slices.Compact(all), func(key string) bool { return c.digest(key) == other.digest(key) })
-}
-
-// ListUnapplied returns the cluster settings whose values in a node's own configuration have never
-// been in effect. An outdated file has none, and neither has a file without cluster settings.
-func (s *State) ListUnapplied(own *Own) []string {
-	wasReplaced := func(key string) bool { return slices.Contains(s.table.Configuration.Replaced[key], own.digest(key)) }
-	var restored []string // a restore leaves these files, and no setting names them
-	for key, f := range own.Files {
-		if pathIn(own.Config, key) == "" && (f.Text == EmptyUsersFile || own.digest(key) == s.digest(key) || wasReplaced(key)) {
-			restored = append(restored, key)
-		}
-	}
-	if len(own.Settings) == len(restored) {
-		return nil
-	}
-	changed := map[string]bool{UsersKey: true, RulesKey: true}
-	for _, c := range s.Settings.Diff(own.Settings) { // a default may be given or omitted
-		changed[c.Key] = true
-	}
-	return slices.DeleteFunc(s.listDifferences(own.Content), func(key string) bool {
-		return !changed[key] || wasReplaced(key) || slices.Contains(restored, key)
-	})
-}
-
 // A Proposal is a change of the cluster settings.
 type Proposal struct {
 	From *State
@@ -158,7 +121,12 @@ func (s *VersionStore) declare(cfg *config.Config, from *State) map[string]catal
 		all[name] = catalog.QueueSettings{Queue: q}
 	}
 	for name, k := range cfg.Connectors {
-		all[connector.QueueOf(name)] = catalog.QueueSettings{Queue: connector.Queue(&k, cfg.Queues.Defaults)}
+		queue := connector.QueueOf(name)
+		all[queue] = catalog.QueueSettings{Queue: connector.Queue(&k, cfg.Queues.Defaults)}
+		// Its routes cannot be parsed without the URL, and cannot have changed.
+		if old := from.table.FindQueue(queue); k.URL.IsReference() && old != nil && old.Declaration != nil {
+			all[queue] = *old.Declaration
+		}
 	}
 	if h := &cfg.History; h.Enabled {
 		q := catalog.DefaultSettings()
@@ -191,16 +159,11 @@ func (s *VersionStore) encode(p *Proposal) *catalog.ApplyConfiguration {
 			v.Files[key] = f.Document
 		}
 	}
-	isSameMode := previous.Number == 0 || v.IsStandalone == previous.IsStandalone
+	isSameMode := previous.Number > 0 && v.IsStandalone == previous.IsStandalone
 	if isSameMode && maps.Equal(v.Settings, previous.Settings) && maps.Equal(v.Files, previous.Files) && slices.Equal(v.FileKeys, previous.FileKeys) {
 		return c
 	}
-	c.Version, c.Replaced = v, map[string]string{}
-	if previous.Number > 0 { // the defaults before the first version were never chosen
-		for _, key := range p.From.listDifferences(p.Content) {
-			c.Replaced[key] = p.From.digest(key)
-		}
-	}
+	c.Version = v
 	return c
 }
 
@@ -258,28 +221,25 @@ func changesQueues(old, next *catalog.Table) bool {
 	return !slices.Equal(old.Queues, next.Queues) || old.Configuration.Backlogs != next.Configuration.Backlogs
 }
 
-// Seed commits the cluster settings of a starting node if they decide. They do on a standalone
-// node, on a node that has just become the first of a cluster, and in a cluster without settings.
-func (s *VersionStore) Seed(ctx context.Context, own *Own, isFounder bool) error {
-	for {
-		state := s.Read(own)
-		if !s.IsStandalone && state.Version.Number > 0 && !(state.Version.IsStandalone && isFounder) {
-			return nil
-		}
-		if err := state.checkFilesRemain(own); err != nil {
-			return err
-		}
-		p, err := s.ProposeFile(state, own, "start")
-		if err == nil {
-			_, err = s.Commit(ctx, p)
-		}
-		if !errors.Is(err, catalog.ErrOutdated) {
-			return err
-		}
-		if err := s.Replicas.Sync(ctx); err != nil { // another node has been faster
-			return err
-		}
+// Seed commits the cluster settings of a starting node if they decide, and if check accepts them.
+// They decide on a standalone node, and for the first version of a cluster. No other node can join
+// before that version exists.
+func (s *VersionStore) Seed(ctx context.Context, own *Own, check func(*Proposal) error) error {
+	state := s.Read(own)
+	if !s.IsStandalone && state.table.IsFormed() {
+		return nil
 	}
+	if err := cmp.Or(own.Problem(), state.checkFilesRemain(own)); err != nil {
+		return err
+	}
+	p, err := s.ProposeFile(state, own, "start")
+	if err == nil {
+		err = check(p)
+	}
+	if err == nil {
+		_, err = s.Commit(ctx, p)
+	}
+	return err
 }
 
 // ProposeFile returns the proposal that puts a node's own cluster settings into effect.

@@ -14,6 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/connector"
 	"github.com/millrace-mq/millrace/internal/node/metrics"
 	"github.com/millrace-mq/millrace/internal/node/storage"
+	"github.com/millrace-mq/millrace/internal/platform/secrets"
 	"github.com/millrace-mq/millrace/internal/queues"
 	"github.com/millrace-mq/millrace/mqtt"
 )
@@ -101,13 +102,16 @@ func (a *alarms) update(p *Sources, s *metrics.Sample, now int64) {
 }
 
 func (a *alarms) add(code, severity, subject, format string, args ...any) {
-	a.active = append(a.active, Alarm{Code: code, Severity: severity, Subject: subject, Text: fmt.Sprintf(format, args...)})
+	a.active = append(a.active, Alarm{Code: code, Severity: severity, Subject: subject, Text: secrets.Mask(fmt.Sprintf(format, args...))})
 }
 
 func (a *alarms) checkCluster(p *Sources) {
 	m := p.Store.Member
 	if m.Mesh() == nil {
 		return
+	}
+	for _, address := range m.ListForeignContacts() {
+		a.add("other_cluster", "critical", address, "this address in cluster.join belongs to another cluster; correct the list, or empty the data directory of the node that should join")
 	}
 	for _, n := range m.Nodes() {
 		if !m.Mesh().Up(n.Number) {
@@ -375,8 +379,13 @@ func (a *alarms) checkSettings(s Settings) {
 	if s.Error != "" {
 		a.add("config_not_in_effect", "critical", "", "the current cluster settings are not in effect on this node; fix the error and reload: %s", s.Error)
 	}
-	if len(s.Unapplied) > 0 {
-		a.add("config_unapplied", "warning", "", "the node's own configuration has changes that were never applied (%s); run \"millrace config apply FILE\"", listKeys(s.Unapplied))
+	for feature, text := range s.Unavailable {
+		a.add("feature_unavailable", "critical", feature, "a secret or file cannot be used; restore it, or change the settings: %s", text)
+	}
+	if s.ReloadError != "" {
+		a.add("config_unapplied", "warning", "", "the node's own configuration is not in effect, because the last reload has failed: %s", s.ReloadError)
+	} else if len(s.Unapplied) > 0 {
+		a.add("config_unapplied", "warning", "", "the node's own configuration has edits that are not in effect (%s); run \"millrace config apply FILE\", or revert them and reload", listKeys(s.Unapplied))
 	}
 	if len(s.RestartRequired) > 0 {
 		a.add("restart_required", "warning", "", "changed settings take effect when the node restarts: %s", listKeys(s.RestartRequired))

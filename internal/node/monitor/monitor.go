@@ -43,8 +43,10 @@ type Sources struct {
 
 // Settings lists the settings that are not in effect on a node.
 type Settings struct {
-	RestartRequired, Unapplied []string // keys
-	Error                      string   // why the current cluster settings are not in effect
+	RestartRequired, Unapplied []string          // keys
+	Error                      string            // why the current cluster settings are not in effect
+	ReloadError                string            // why the last reload has failed
+	Unavailable                map[string]string // errors by feature
 }
 
 // Monitor observes a node. Every 10 seconds it adds a point to its time series, looks for slow

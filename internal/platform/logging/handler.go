@@ -6,6 +6,8 @@ import (
 	"log/slog"
 	"strconv"
 	"unicode/utf8"
+
+	"github.com/millrace-mq/millrace/internal/platform/secrets"
 )
 
 // handler is the slog.Handler of a Log. Its next field carries the logger's attributes and groups.
@@ -90,7 +92,7 @@ func formatValue(v any) string {
 // truncate masks the JSON Web Tokens in s, and shortens s to the given limit in bytes. A shortened
 // string ends with a note that gives its original length.
 func truncate(s string, limit int) string {
-	s = Masked(s)
+	s = Masked(secrets.Mask(s))
 	if len(s) <= limit {
 		return s
 	}

@@ -33,6 +33,8 @@ spec:
             - --message=Helm release {{ .Release.Name }}
             {{- if .Values.applyConfig.confirmLosses }}
             - --yes
+            {{- else if .Values.applyConfig.confirmRisks }}
+            - --confirm-risks
             {{- end }}
           securityContext: {{ include "millrace.container" . }}
           volumeMounts:

@@ -168,7 +168,7 @@ function Rules({ line }: { line: number }) {
         <span class="mono">{r.path}</span>
         {r.read_only && <small class="quiet">To change the rules, edit this file and reload.</small>}
         {hasRole('admin') && !r.read_only && (
-          <DialogButton label="Edit…" title="Edit ACL rules" verb="Validate and apply" main run={async (form) => { await callApi('PUT', 'access/rules', { text: String(form.get('text')), version: r.version }); return 'ACL rules applied.' }}>
+          <DialogButton label="Edit…" title="Edit ACL rules" verb="Validate and apply" main run={async (form) => { await callApi('PUT', 'access/rules', { text: String(form.get('text')), version: r.version, confirm: true }); return 'ACL rules applied.' }}>
             <Field label={r.path}><textarea class="tall" name="text" defaultValue={r.text} spellcheck={false} /></Field>
           </DialogButton>
         )}

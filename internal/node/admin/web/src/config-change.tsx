@@ -11,6 +11,7 @@ export interface Change {
   old?: string
   new?: string
   restart?: boolean
+  lines?: string[]
 }
 
 export interface Setting {
@@ -43,6 +44,8 @@ interface Result {
   version: number
   changes: Change[]
   losses?: string[]
+  risks?: string[]
+  warnings?: string[]
   missing?: string[]
   nodes?: { node: string; restart_required?: string[]; error?: string }[]
 }
@@ -58,7 +61,7 @@ export function findDescription(all: Description[], key: string) {
 
 export function Changes({ list }: { list: Change[] }) {
   const describe = (c: Change) => (c.action === 'change' ? `${c.old ?? '(unset)'} → ${c.new ?? '(unset)'}` : c.action === 'add' ? c.new ?? 'added' : 'removed')
-  return <ul class="changes">{list.map((c) => <li key={c.key}><span class="mono">{c.key}: {describe(c)}</span>{c.restart && <small class="warn"> needs a restart</small>}</li>)}</ul>
+  return <ul class="changes">{list.map((c) => <li key={c.key}><span class="mono">{c.key}: {describe(c)}</span>{c.restart && <small class="warn"> needs a restart</small>}{c.lines?.map((line, i) => <div key={i} class="mono quiet">{line}</div>)}</li>)}</ul>
 }
 
 type ChangeProps = { label: string; title: string; main?: boolean; danger?: boolean; request: (form: FormData) => Request; children?: ComponentChildren }
@@ -81,19 +84,21 @@ function ChangeDialog({ title, request, closed, children }: Omit<ChangeProps, 'l
       setPreview(await callApi<Result>('POST', 'config', { ...request(form), dry_run: true }))
       return undefined
     }
-    const change = { ...request(form), version: preview.previous, confirm: !!preview.losses, comment: text(form, 'comment') }
+    const change = { ...request(form), version: preview.previous, confirm: !!preview.losses, confirm_risks: true, comment: text(form, 'comment') }
     const result = await callApi<Result>('POST', 'config', change).finally(() => setPreview(undefined))
     const failed = result.nodes?.find((n) => n.error)
     if (failed) return `Version ${result.version} is not in effect on ${failed.node}: ${failed.error}`
     return result.version === result.previous ? 'No changes to apply.' : `Version ${result.version} applied.`
   }
   return (
-    <Dialog title={title} verb={preview ? 'Apply' : 'Preview'} danger={!!preview?.losses} typed={preview?.losses && 'apply'} run={run} closed={closed}>
+    <Dialog title={title} verb={preview ? 'Apply' : 'Preview'} danger={!!(preview?.losses ?? preview?.risks)} typed={preview?.losses && 'apply'} run={run} closed={closed}>
       <div onInput={() => setPreview(undefined)}>{children}</div>
       {preview && (
         <div role="status">
           {preview.changes.length > 0 ? <Changes list={preview.changes} /> : <p>No setting changes.</p>}
           {preview.losses?.map((loss) => <p key={loss} class="trouble">This change {loss}.</p>)}
+          {preview.risks && <p class="warn">This change {preview.risks.join(', and ')}.</p>}
+          {preview.warnings?.map((warning) => <p key={warning} class="warn">{warning}.</p>)}
           <PartialNote missing={preview.missing} />
           <Field label="Note for the history"><Input name="comment" maxLength={200} /></Field>
         </div>

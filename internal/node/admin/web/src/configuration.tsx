@@ -17,7 +17,7 @@ interface Version {
 
 interface Reloaded {
   status: string
-  nodes: { node: string; applied?: string[]; restart_required?: string[]; unapplied?: string[]; error?: string }[]
+  nodes: { node: string; applied?: string[]; restart_required?: string[]; unapplied?: string[]; invalid?: string; unavailable?: Record<string, string>; error?: string }[]
   missing?: string[]
 }
 
@@ -108,6 +108,8 @@ function ReloadResult({ result }: { result: Reloaded }) {
         <p key={n.node}>
           <b>{n.node}:</b> {n.error ? <span class="bad">Failed: {n.error}</span> : n.applied ? `Applied ${n.applied.join(', ')}.` : 'No settings were applied.'}
           {n.unapplied && <span class="warn"> Not applied: {n.unapplied.join(', ')}. Run <code>millrace config apply</code>.</span>}
+          {n.invalid && <span class="bad"> Invalid: {n.invalid}</span>}
+          {n.unavailable && <span class="bad"> Unavailable: {Object.values(n.unavailable).join('; ')}</span>}
           {n.restart_required && <span class="warn"> Restart required for {n.restart_required.join(', ')}.</span>}
         </p>
       ))}

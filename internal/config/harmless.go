@@ -1,0 +1,50 @@
+package config
+
+import (
+	"path"
+	"reflect"
+	"slices"
+	"strings"
+)
+
+// ListRisky returns the changes from d to next that are not known to be harmless, sorted by key. It
+// lists an entry that is added or removed without its settings.
+func (d Document) ListRisky(next Document) []Change {
+	before, after := d.listFields(), next.listFields()
+	var entry string // the last one that is added or removed
+	return slices.DeleteFunc(d.Diff(next), func(c Change) bool {
+		switch {
+		case c.Action == "change":
+			return isHarmless(c.Key, before[c.Key], after[c.Key])
+		case d[c.Key] != entryValue && next[c.Key] != entryValue && entry != "":
+			return true
+		}
+		entry = c.Key
+		return c.Action == "add" && (featureOf(c.Key) == c.Key || strings.HasPrefix(c.Key, declaredPrefix))
+	})
+}
+
+// harmlessSettings are patterns for the keys that only tune speed or monitoring.
+var harmlessSettings = []string{"connectors.*.timeout", "connectors.*.concurrency", "sys.interval", "queues.*.prefetch", "queues.*.backoff*"}
+
+// isHarmless reports whether a new value cannot lose, refuse, expose or redirect a message.
+func isHarmless(key string, old, next schemaField) bool {
+	isLimit := strings.HasPrefix(old.key, "max_") || strings.HasSuffix(old.key, "rate") || strings.HasSuffix(old.key, "_maximum")
+	switch {
+	case strings.HasPrefix(key, "access."):
+		return false
+	case isLimit && old.value.CanInt():
+		zeroIsUnlimited := strings.Contains(old.doc, "0: no limit") || strings.Contains(old.doc, "0: limited only")
+		from, to := old.value.Int(), next.value.Int()
+		return from > 0 && (to > from || to == 0 && zeroIsUnlimited)
+	case old.key == "capture" || old.key == "out" || old.key == "in": // an earlier route could hide later ones
+		from, to := old.value.Interface().([]string), next.value.Interface().([]string)
+		return len(to) >= len(from) && slices.Equal(from, to[:len(from)])
+	case old.key == "paused" && old.value.Kind() == reflect.Bool:
+		return !next.value.Bool()
+	}
+	return slices.ContainsFunc(harmlessSettings, func(pattern string) bool {
+		matches, _ := path.Match(pattern, key) // the patterns are valid
+		return matches
+	})
+}

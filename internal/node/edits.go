@@ -1,0 +1,73 @@
+package node
+
+import (
+	"encoding/json"
+	"maps"
+
+	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/configuration"
+	"github.com/millrace-mq/millrace/internal/platform/secrets"
+	"github.com/millrace-mq/millrace/internal/store/datadir"
+)
+
+// This file reports the edits of a cluster node's own configuration that are not in effect.
+
+// updateStatus changes the node's status. The caller must hold n.reload.
+func (n *Node) updateStatus(change func(*admin.ConfigStatus)) {
+	status := admin.ConfigStatus{Node: n.name}
+	if previous := n.status.Load(); previous != nil {
+		status = *previous
+	}
+	change(&status)
+	n.status.Store(&status)
+}
+
+// reviewEdits compares own with the current cluster settings, and updates the status and the
+// baseline. The caller must hold n.reload.
+func (n *Node) reviewEdits(own *configuration.Own, ignoresEdits bool) {
+	if n.settings.IsStandalone {
+		return
+	}
+	if n.baseline == nil {
+		if err := n.store.Dir.ReadJSON(datadir.BaselineFile, &n.baseline); err != nil {
+			n.log.Warn("failed to read the record of this node's configuration", "error", err)
+		}
+	}
+	unapplied, next := n.baseline.Compare(own, n.settings.Read(own).Content, ignoresEdits)
+	if n.isBaselineUnsaved || !maps.Equal(next, n.baseline) {
+		text, _ := json.Marshal(next) // cannot fail for strings
+		err := n.store.Dir.Write(datadir.BaselineFile, string(text)+"\n")
+		if n.isBaselineUnsaved = err != nil; err != nil {
+			n.log.Warn("failed to save the record of this node's configuration", "error", err)
+		}
+	}
+	n.baseline = next
+	n.updateStatus(func(s *admin.ConfigStatus) {
+		if s.Unapplied, s.Invalid = unapplied, ""; len(unapplied) > 0 && own.Problem() != nil {
+			s.Invalid = secrets.Mask(own.Problem().Error())
+		}
+	})
+}
+
+// reviewFile reads the node's own configuration, and calls reviewEdits. An operator who applies a
+// file need not have reloaded it, and must still learn when a later edit is not in effect.
+func (n *Node) reviewFile() {
+	if n.settings.IsStandalone {
+		return
+	}
+	own, err := nodeConfig{n}.ReadOwn()
+	n.reload.Lock()
+	defer n.reload.Unlock()
+	if err != nil { // a reload reports it
+		own = n.own.Load()
+	}
+	n.reviewEdits(own, false)
+}
+
+func (n *Node) warnIfUnapplied() {
+	if s := n.status.Load(); s.Invalid != "" {
+		n.log.Warn("this node's configuration has invalid cluster settings, which it does not use", "error", s.Invalid)
+	} else if len(s.Unapplied) > 0 {
+		n.log.Warn("this node's configuration has edits of cluster settings that are not in effect; run `millrace config apply FILE`", "settings", s.Unapplied)
+	}
+}
