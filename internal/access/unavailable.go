@@ -43,7 +43,7 @@ func (o LoginOptions) FindUnavailable() map[string]error {
 	check(config.FeaturePostgreSQL, func() (any, error) { return openDatabase(o.PostgreSQL, cache, nil) })
 	check(config.FeatureJWT, func() (any, error) {
 		isRemote := strings.HasPrefix(o.Token.Keys, "https://") || strings.HasPrefix(o.Token.Keys, "http://")
-		if o.Token.Secret == "" && (o.Token.Keys == "" || isRemote) { // validation does not fetch keys
+		if o.Token.Secret == "" && (o.Token.Keys == "" || isRemote) { // keys are not fetched
 			return nil, nil
 		}
 		return newJWTAuth(o.Token, log)

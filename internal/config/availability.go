@@ -85,13 +85,13 @@ func isClusterKey(key string) bool {
 
 // ValidateByScope is like Validate, but returns the errors of the cluster settings separately.
 // Those include the ones that LoadForNode has tolerated.
-func (c *Config) ValidateByScope() (node error, cluster []*Error) {
+func (c *Config) ValidateByScope() (cluster []*Error, node error) {
 	ps := newErrorCollector()
 	c.Completed().check(ps)
 	if cluster = ps.takeClusterErrors(); c.invalid != nil {
 		cluster = c.invalid // these have their origins
 	}
-	return ps.err(), cluster
+	return cluster, ps.err()
 }
 
 // takeClusterErrors removes and returns the errors of cluster settings.

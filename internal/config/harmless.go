@@ -37,7 +37,7 @@ func isHarmless(key string, old, next schemaField) bool {
 		zeroIsUnlimited := strings.Contains(old.doc, "0: no limit") || strings.Contains(old.doc, "0: limited only")
 		from, to := old.value.Int(), next.value.Int()
 		return from > 0 && (to > from || to == 0 && zeroIsUnlimited)
-	case old.key == "capture" || old.key == "out" || old.key == "in": // an earlier route could hide later ones
+	case old.key == "capture" || old.key == "out" || old.key == "in": // the order matters
 		from, to := old.value.Interface().([]string), next.value.Interface().([]string)
 		return len(to) >= len(from) && slices.Equal(from, to[:len(from)])
 	case old.key == "paused" && old.value.Kind() == reflect.Bool:

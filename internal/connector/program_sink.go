@@ -88,7 +88,7 @@ func (p *programSink) err() error             { return p.closeErr }
 // close closes the program's standard input, and kills the program and its children if they have
 // not exited after one second.
 func (p *programSink) close() {
-	_ = p.in.Close()                                                  // the program may already have exited
+	_ = p.in.Close()                                                  // it may have exited
 	kill := time.AfterFunc(time.Second, func() { _ = p.out.Close() }) // makes read call terminate
 	p.running.Wait()
 	kill.Stop()

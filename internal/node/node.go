@@ -167,7 +167,7 @@ type Node struct {
 	routes            []byte         // those of config.Connectors
 	applied           accessState
 	isServing         bool                   // the listeners are open
-	failedVersion     uint64                 // the last version of the cluster settings that could not be applied
+	failedVersion     uint64                 // the last cluster settings that could not be applied
 	baseline          configuration.Baseline // nil until it is read
 	isBaselineUnsaved bool
 

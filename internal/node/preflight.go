@@ -114,7 +114,7 @@ func probeResources(cfg *config.Config) (errs []error) {
 // usable, and returns them. Start calls it before opening anything.
 func checkOwn(cfg *config.Config, hasDataDir bool) (*configuration.Own, error) {
 	own, err := configuration.ReadOwn(cfg, hasDataDir, nil)
-	if nodeErr, _ := cfg.ValidateByScope(); nodeErr != nil {
+	if _, nodeErr := cfg.ValidateByScope(); nodeErr != nil {
 		return nil, err
 	}
 	cfg = cfg.Completed()

@@ -76,7 +76,7 @@ func (no *nodes) restart(which ...int) {
 // awaitLogin waits until a node accepts, or refuses, a token that is signed with the secret.
 func (no *nodes) awaitLogin(t *testing.T, node int, secret string, want bool) {
 	t.Helper()
-	token, _ := jwt.NewWithClaims(jwt.SigningMethodHS256, jwt.MapClaims{"sub": "device"}).SignedString([]byte(secret)) // cannot fail
+	token, _ := jwt.NewWithClaims(jwt.SigningMethodHS256, jwt.MapClaims{"sub": "device"}).SignedString([]byte(secret))
 	eventually(t, func(ctx context.Context) error {
 		c, err := no.login(ctx, node, "device", token)
 		if err == nil {
@@ -242,7 +242,7 @@ func TestRollbackWorksWhileANodeIsDown(t *testing.T) {
 // The program starts a child that never exits, and that holds its output and a pipe of the test
 // open.
 func TestHungProgramDelaysNoChange(t *testing.T) {
-	need.Program(t, "mkfifo")
+	need.OptionalProgram(t, "mkfifo")
 	w := newWorkspace(t)
 	pipe := filepath.Join(w.dir, "pipe")
 	if err := exec.Command("mkfifo", pipe).Run(); err != nil {

@@ -21,11 +21,14 @@ func (no *nodes) joinClean(node int, id string) *wire.Conn {
 	return c
 }
 
-func TestNodeThatRanAloneRefusesToFormASecondCluster(t *testing.T) {
+func TestNodeWithDataRefusesToFormASecondCluster(t *testing.T) {
 	addresses := freeAddresses(t, 2)
 	process.New(t, "", "cluster.address="+addresses[0]).Start()
 	second := process.New(t, "")
 	second.Start()
+	device := wire.Dial(t, wire.TCP, second.Addr, wire.V5, "device")
+	device.Join(wire.Connect{ClientID: "device", Clean: true})
+	device.Publish(wire.Publish{Topic: "status", Payload: "on", QoS: 1, Retain: true})
 	second.Stop()
 	second.Set("cluster.address=" + addresses[1])
 	second.Set("cluster.join=" + strings.Join(addresses, ","))

@@ -110,7 +110,7 @@ func (m *Machine) loadConfig(more ...string) (*config.Config, error) {
 	var flags []config.Flag
 	for _, s := range slices.Concat(settings, m.plan.Settings, more) {
 		key, value, _ := strings.Cut(s, "=")
-		if !m.hasBareFile() || (config.Document{}).Set(key, value) != nil { // fails for a node setting
+		if !m.hasBareFile() || (config.Document{}).Set(key, value) != nil { // a node setting
 			flags = append(flags, config.Flag{Name: s, Key: key, Value: value})
 		}
 	}

@@ -473,7 +473,7 @@ func (r *sequenceRun) awaitIdle() {
 
 // checkRetained has a new subscriber on each node read the retained messages.
 func (r *sequenceRun) checkRetained() {
-	for _, tenant := range slices.Compact([]string{"", r.Clients[1].Tenant}) {
+	for _, tenant := range r.listTenants() {
 		for _, m := range r.nodes {
 			if !m.isUp() {
 				continue
@@ -521,7 +521,7 @@ func (r *sequenceRun) finish() {
 		}
 	}
 	steps[len(steps)-1].Gap = untilIdle
-	for _, tenant := range slices.Compact([]string{"", r.Clients[1].Tenant}) {
+	for _, tenant := range r.listTenants() {
 		for node, m := range r.nodes {
 			probe := r.addClient(SequenceClient{tenant, tenant + "probe-" + m.Name})
 			steps = append(steps, Step{Kind: connects, Client: probe, Node: node})
@@ -550,4 +550,13 @@ func (r *sequenceRun) finish() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.model.CheckDrops(dropped)
+}
+
+// listTenants returns the tenants of the clients. The first is "".
+func (q *Sequence) listTenants() []string {
+	all := []string{""}
+	if slices.ContainsFunc(q.Clients, func(c SequenceClient) bool { return c.Tenant != "" }) {
+		all = append(all, sequenceTenant)
+	}
+	return all
 }

@@ -190,7 +190,7 @@ func (o *Own) Problem() error {
 // not on a disk. The files that previous has too are not parsed again; it may be nil. If
 // cluster.address is set, errors in the cluster settings are left to Own.Problem.
 func ReadOwn(cfg *config.Config, hasDataDir bool, previous *Own) (*Own, error) {
-	nodeErr, invalid := cfg.ValidateByScope()
+	invalid, nodeErr := cfg.ValidateByScope()
 	cfg = cfg.Completed()
 	own := &Own{cfg, Content{Settings: cfg.Document()}.Clone(), map[string]error{}}
 	for _, e := range invalid {

@@ -44,7 +44,7 @@ type Sources struct {
 // Settings lists the settings that are not in effect on a node.
 type Settings struct {
 	RestartRequired, Unapplied []string          // keys
-	Error                      string            // why the current cluster settings are not in effect
+	Error                      string            // why the cluster settings are not in effect
 	ReloadError                string            // why the last reload has failed
 	Unavailable                map[string]string // errors by feature
 }
