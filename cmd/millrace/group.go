@@ -38,11 +38,11 @@ func groupListCommand() *cobra.Command {
 		if len(args) > 0 {
 			query.Set("search", args[0])
 		}
-		table := newTextTable(q.out, "GROUP", "MEMBERS", "CONNECTED", "DEPTH", "IN FLIGHT", "SIZE", "DROPPED", "OLDEST")
+		table := newTextTable(q.out, "GROUP", "MEMBERS", "CONNECTED", "DEPTH", "IN FLIGHT", "SIZE", "DROPPED", "OLDEST", "EXPIRES")
 		return printList(&q, sharedGroupsPath, query, 0, table, func(g *admin.SharedGroup) []string {
 			return []string{
 				printable(g.Name), fmt.Sprint(g.Members), fmt.Sprint(g.Connected), fmt.Sprint(g.Depth), fmt.Sprint(g.InFlight),
-				formatBytes(int64(g.Bytes)), fmt.Sprint(g.Dropped), formatLocalDate(g.Oldest, "-"),
+				formatBytes(int64(g.Bytes)), fmt.Sprint(g.Dropped), formatLocalDate(g.Oldest, "-"), formatLocalDate(g.Expires, "-"),
 			}
 		})
 	})

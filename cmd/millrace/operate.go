@@ -262,7 +262,7 @@ last two need the admin role.`,
 			return []string{formatLocalDate(e.Time, "-"), e.Kind, cmp.Or(e.Severity, "-"), cmp.Or(printable(strings.Join(e.Nodes, ",")), "-"), cmp.Or(printable(e.Subject), "-"), printable(text)}
 		})
 	})
-	c.Flags().StringVar(&kind, "kind", "", "list only events of this `kind`: alarm, node, config or admin")
+	c.Flags().StringVar(&kind, "kind", "", "list only events of this `kind`: alarm, node, backlog, config or admin")
 	c.Flags().IntVarP(&limit, "limit", "n", 50, "stop after this `number` of events; 0 lists all")
 	return c
 }

@@ -127,6 +127,11 @@ type Limits struct {
 	// exceeded (0x97). 0: no limit.
 	MaxGroupBacklogs int `yaml:"max_group_backlogs" min:"0" max:"1000000" reload:"yes"`
 
+	// How long the backlog of a shared subscription group outlives the group's last subscription.
+	// It keeps receiving messages meanwhile, so that a worker can restart with a new session. 0: it
+	// is deleted at once, as in MQTT 5.0, section 4.8.2.
+	GroupBacklogExpiry time.Duration `yaml:"group_backlog_expiry" min:"0" max:"8760h" reload:"yes"`
+
 	// Maximum size of the backlog of one shared subscription group, on disk. Above it, the oldest
 	// messages are dropped and counted. 0: no limit.
 	MaxGroupBacklogBytes Size `yaml:"max_group_backlog_bytes" min:"0" max:"1024TiB" reload:"yes"`

@@ -49,6 +49,7 @@ func (n *Node) serveAdmin(cfg *config.Config) {
 	if n.admin != nil {
 		timeline = admin.OpenTimeline(n.store.Dir, n.name, Version, n.log)
 		n.watchers.Go(func() { timeline.Run(n.watchCtx) })
+		n.store.Queues.OnBacklogDeleted(timeline.RecordDeletedBacklog)
 	}
 	parts := admin.NodeComponents{
 		Name: n.name, Version: Version, Clock: n.poller.Clock(), Broker: n.broker, Listeners: n.listeners, Queues: n.store.Queues,

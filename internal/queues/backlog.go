@@ -1,6 +1,7 @@
 package queues
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/binary"
@@ -19,6 +20,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/platform/clock"
 	"github.com/millrace-mq/millrace/internal/platform/wake"
 	"github.com/millrace-mq/millrace/internal/platform/wire"
+	"github.com/millrace-mq/millrace/internal/protocol/drop"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/store/partition"
 	"github.com/millrace-mq/millrace/topic"
@@ -34,7 +36,8 @@ type backlogSet struct {
 	// ended counts the backlogs that this node has closed, and confirmed is the count at the last
 	// barrier. Other nodes may still write to a backlog that was closed since.
 	ended, confirmed atomic.Uint64
-	wake             chan struct{} // signals endBacklogs; capacity 1
+	wake             chan struct{}                        // signals endBacklogs; capacity 1
+	reportDeletion   atomic.Pointer[func(string, uint64)] // see OnBacklogDeleted
 
 	mu        sync.Mutex
 	abandoned []string // backlogs whose last subscriber on this node has just left
@@ -119,7 +122,9 @@ func (qs *Set) JoinBacklog(c *Consumer, needsBacklog bool, by AutoCreator) error
 	ctx, cancel := context.WithTimeout(qs.stopping, joinTimeout)
 	defer cancel()
 	name := c.Queue.Name
-	qs.reviewBacklogs(ctx, []string{name}) // a new group must not inherit from one that has ended
+	if qs.o.Replicas.Table().Configuration.Backlogs.Expiry == 0 {
+		qs.reviewBacklogs(ctx, []string{name}) // a new group must not inherit from an ended one
+	}
 	qs.subscribers.update(name, c.Group, func(s *subscriberCount) { s.joining++ })
 	defer qs.subscribers.update(name, c.Group, func(s *subscriberCount) { s.joining-- })
 	c.Subscribe()
@@ -176,7 +181,7 @@ func (qs *Set) noteAbandoned(name string) {
 // subscriber was lost with its node, or has left while a node was unreachable.
 const reviewInterval = 5 * time.Second
 
-// endBacklogs deletes the backlogs that have no subscriber, until Stop is called.
+// endBacklogs deletes the backlogs that have long had no subscriber, until Stop is called.
 func (qs *Set) endBacklogs() {
 	tick := time.NewTicker(reviewInterval)
 	defer tick.Stop()
@@ -191,7 +196,7 @@ func (qs *Set) endBacklogs() {
 			b.mu.Unlock()
 		case <-tick.C:
 			for _, r := range qs.o.Replicas.Table().Backlogs() {
-				if q := qs.find(r.Name); q != nil && q.Partitions[0].needsReview() {
+				if q := qs.find(r.Name); q != nil && q.Partitions[0].needsReview(r) {
 					names = append(names, r.Name)
 				}
 			}
@@ -205,20 +210,25 @@ func (qs *Set) endBacklogs() {
 	}
 }
 
-// needsReview reports whether this node leads the backlog, and it has no connected member or has
-// messages that none of them may receive.
-func (p *Partition) needsReview() bool {
+// needsReview reports whether this node leads the backlog of r, and it is abandoned, has no
+// connected member, or has messages that none of them may receive.
+func (p *Partition) needsReview(r *catalog.QueueRecord) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.mu.dispatcher == nil {
+		p.mu.unwantedSince = 0
 		return false
 	}
 	s, _ := p.mu.dispatcher.Status(catalog.BacklogGroup)
-	return s.Members == 0 || s.Unwanted > 0
+	if s.Unwanted == 0 {
+		p.mu.unwantedSince = 0
+	}
+	return r.AbandonedAt != 0 || s.Members == 0 || s.Unwanted > 0
 }
 
-// reviewBacklogs ends those of the named backlogs that have no subscriber, and drops the messages
-// that no subscriber may receive. It does nothing unless it can count all subscribers.
+// reviewBacklogs ends those of the named backlogs that have had no subscriber for their expiry, and
+// drops the messages that no subscriber may receive. It does nothing unless it can count all
+// subscribers.
 func (qs *Set) reviewBacklogs(ctx context.Context, names []string) {
 	table := qs.o.Replicas.Table() // from before the count, so that a later join prevents the end
 	names = slices.DeleteFunc(names, func(name string) bool { return table.FindQueue(name) == nil })
@@ -229,28 +239,91 @@ func (qs *Set) reviewBacklogs(ctx context.Context, names []string) {
 	if !isComplete {
 		return
 	}
-	var ending sync.WaitGroup
-	defer ending.Wait()
+	var changing sync.WaitGroup
+	defer changing.Wait()
+	expiry := table.Configuration.Backlogs.Expiry.Milliseconds()
 	for i, name := range names {
-		if r, q := table.FindQueue(name), qs.find(name); counts[i] == 0 {
-			ending.Go(func() {
-				// After a failure, the backlog is in use again or the next review ends it.
-				_ = qs.o.Replicas.ChangeAndAwait(ctx, &catalog.Change{EndBacklog: &catalog.EndBacklog{Name: name, ID: r.ID, Joins: r.Joins}})
-			})
-		} else if q != nil {
-			q.Partitions[0].dropUnwanted(counts[i])
+		if change := qs.planBacklogChange(table.FindQueue(name), counts[i], expiry); change != nil {
+			// After a failure, the backlog is in use again or the next review repeats the change.
+			changing.Go(func() { _ = qs.o.Replicas.ChangeAndAwait(ctx, change) })
+		} else if q := qs.find(name); q != nil && counts[i] > 0 {
+			q.Partitions[0].dropUnwanted(counts[i], expiry)
 		}
 	}
 }
 
-func (p *Partition) dropUnwanted(subscribers int) {
+// planBacklogChange returns the change that begins, cancels or completes the expiry of a backlog,
+// or nil. expiry is in milliseconds.
+func (qs *Set) planBacklogChange(r *catalog.QueueRecord, subscribers int, expiry int64) *catalog.Change {
+	end, now := &catalog.EndBacklog{Name: r.Name, ID: r.ID, Joins: r.Joins}, qs.clock.Now()
+	switch {
+	case subscribers > 0 && r.AbandonedAt != 0: // one has joined while the catalog was unavailable
+		return &catalog.Change{JoinBacklog: &catalog.JoinBacklog{Name: r.Name}}
+	case subscribers > 0:
+		return nil
+	case expiry == 0:
+	case r.AbandonedAt == 0:
+		end.AbandonedAt = now
+	case now < max(r.AbandonedAt, qs.startedAt)+expiry: // no worker could return during an outage
+		return nil
+	}
+	return &catalog.Change{EndBacklog: end}
+}
+
+// DeleteBacklog deletes the backlog q without waiting for its expiry. The error is
+// catalog.ErrOutdated if a subscriber joins meanwhile, or one of the catalog's log.
+func (qs *Set) DeleteBacklog(ctx context.Context, q *Queue) error {
+	r := qs.o.Replicas.Table().FindQueue(q.Name)
+	if r == nil || r.ID != q.ID {
+		return nil
+	}
+	return qs.o.Replicas.ChangeAndAwait(ctx, &catalog.Change{EndBacklog: &catalog.EndBacklog{Name: r.Name, ID: r.ID, Joins: r.Joins}})
+}
+
+// BacklogExpiry returns the node time at which the named backlog will be deleted unless a client
+// subscribes, or 0.
+func (qs *Set) BacklogExpiry(name string) int64 {
+	table := qs.o.Replicas.Table()
+	if r := table.FindQueue(name); r != nil && r.AbandonedAt != 0 {
+		return max(r.AbandonedAt, qs.startedAt) + table.Configuration.Backlogs.Expiry.Milliseconds()
+	}
+	return 0
+}
+
+// OnBacklogDeleted has report called when a backlog that this node leads is deleted with messages.
+// report must not block or use the Set.
+func (qs *Set) OnBacklogDeleted(report func(name string, messages uint64)) {
+	qs.backlogs.reportDeletion.Store(&report)
+}
+
+// reportDeletedBacklog reports the messages that the backlog still holds. The caller must hold p.mu
+// and be the leader.
+func (p *Partition) reportDeletedBacklog() {
+	n := p.mu.dispatcher.CountUnsettled(catalog.BacklogGroup)
+	if n == 0 {
+		return
+	}
+	p.reportDrop(drop.Event{Reason: drop.NoGroupMember, Detail: "the group's last subscription has ended; see limits.group_backlog_expiry"}, n)
+	p.set.log.Warn("deleted the backlog of a shared subscription group that has no subscriber", "group", p.queue.Name, "messages", n)
+	if report := p.set.backlogs.reportDeletion.Load(); report != nil {
+		(*report)(p.queue.Name, n)
+	}
+}
+
+// dropUnwanted drops the messages that no subscriber may receive, once that has been so for expiry
+// milliseconds. They thus wait for a suitable member as long as they would without any member.
+func (p *Partition) dropUnwanted(subscribers int, expiry int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if d := p.mu.dispatcher; d != nil {
-		d.DropUnwanted(catalog.BacklogGroup, subscribers)
-		if d.Unproposed() {
-			p.Wake()
-		}
+	d, now := p.mu.dispatcher, p.set.clock.Now()
+	if d == nil || !d.HasUnwanted(catalog.BacklogGroup, subscribers) {
+		p.mu.unwantedSince = 0
+		return
+	}
+	if p.mu.unwantedSince = cmp.Or(p.mu.unwantedSince, now); now >= p.mu.unwantedSince+expiry {
+		p.mu.unwantedSince = 0
+		d.DropUnwanted(catalog.BacklogGroup)
+		p.Wake()
 	}
 }
 

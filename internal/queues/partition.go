@@ -58,6 +58,7 @@ type Partition struct {
 		settledBefore uint64
 		// droppedLetters counts the dead letters that this node has dropped since it started.
 		droppedLetters uint64
+		unwantedSince  int64 // node time; see dropUnwanted
 		slots          []consumerSlot
 		free           []int // indexes of the unused entries in slots
 		used           int   // number of attached consumers
@@ -349,8 +350,8 @@ func (p *Partition) resizeWindows() {
 func (p *Partition) close() (lost []*Consumer) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if d := p.mu.dispatcher; d != nil && p.queue.IsBacklog() {
-		p.reportDrop(drop.Event{Reason: drop.NoGroupMember, Detail: "the group's last subscription has ended"}, d.CountUnsettled(catalog.BacklogGroup))
+	if p.mu.dispatcher != nil && p.queue.IsBacklog() {
+		p.reportDeletedBacklog()
 	} else {
 		p.reportDrop(drop.Event{Reason: drop.QueuePurged, Detail: "the queue was deleted"}, p.mu.machine.Pending())
 	}

@@ -55,13 +55,15 @@ func TestSharedSubscriptionBacklog(t *testing.T) {
 		"renamed": groupRig.checkNewMembers, "unacknowledged": groupRig.checkUnacknowledged, "sent": groupRig.checkSentQoS2,
 		"hung": func(g groupRig) { g.checkHungMember(3600) }, "hungclean": func(g groupRig) { g.checkHungMember(0) },
 		"peek": groupRig.checkQoS0Member,
-		"will": groupRig.checkWill, "ended": groupRig.checkEnd, "mixed": groupRig.checkMixedGroup, "unchanged": groupRig.checkMessageIsUnchanged,
+		"will": groupRig.checkWill, "restart": groupRig.checkRestart, "mixed": groupRig.checkMixedGroup, "unchanged": groupRig.checkMessageIsUnchanged,
 	} {
 		t.Run(name, func(t *testing.T) { test(groupRig{no, t, name}) })
 	}
 	t.Run("limit", func(t *testing.T) { groupRig{no, t, "limit"}.checkLimit() })
 	t.Run("hash", func(t *testing.T) { groupRig{no, t, "hash"}.checkHashOrder() })
 	t.Run("hashqos2", func(t *testing.T) { groupRig{no, t, "hashqos2"}.checkHashOrderAtQoS2() })
+	no.mustRun(t, 0, true, "config set --confirm-risks limits.group_backlog_expiry=0s")
+	t.Run("ended", func(t *testing.T) { groupRig{no, t, "ended"}.checkEnd() })
 	t.Run("denied", func(t *testing.T) { groupRig{no, t, "denied"}.checkPermissions() })
 }
 
@@ -150,6 +152,17 @@ func (g groupRig) checkWill() {
 	g.join(2, "new", 1, 3600, 10).Deliver(g.name, "gone")
 }
 
+// The backlog keeps receiving after its only member has unsubscribed, or started a clean session.
+func (g groupRig) checkRestart() {
+	g.join(0, "first", 1, 3600, 10).Unsubscribe(g.filter())
+	g.awaitOutput(g.t, 1, "group list restart -o json", `"members":0`, `"expires"`)
+	g.publishNumbered(g.t, 1, g.name, 5)
+	g.expectAll(g.take(g.join(2, "second", 1, 3600, 10), 5), 5)
+	g.joinClean(1, g.name+"second")
+	g.publishNumbered(g.t, 1, g.name, 5)
+	g.expectAll(g.take(g.join(0, "third", 1, 3600, 10), 5), 5)
+}
+
 func (g groupRig) checkEnd() {
 	last := g.join(0, "last", 1, 3600, 1)
 	g.publishNumbered(g.t, 1, g.name, 5)
@@ -234,6 +247,16 @@ func (g groupRig) checkPermissions() {
 	g.publishNumbered(g.t, 2, "denied/secret", 3)
 	g.awaitOutput(g.t, 0, "group list denied -o json", `"depth":0`)
 	limited.Quiet()
+}
+
+func TestExpiredBacklogIsReported(t *testing.T) {
+	g := groupRig{standalone(t, "limits.group_backlog_expiry=1s"), t, "jobs"}
+	last := g.join(0, "last", 1, 3600, 1)
+	last.Leave()
+	g.publishNumbered(t, 0, g.name, 7)
+	g.joinClean(0, g.name+"last")
+	g.awaitOutput(t, 0, "timeline", g.filter(), "messages dropped: 7")
+	g.mustRun(t, 0, false, "group purge --yes "+g.filter(), "no shared subscription group")
 }
 
 func TestTooManyBacklogs(t *testing.T) {

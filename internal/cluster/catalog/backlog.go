@@ -4,6 +4,7 @@ import (
 	"errors"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
@@ -32,13 +33,15 @@ type BacklogPolicy struct {
 	MaxMessages int         `json:"max_messages,omitempty"`
 	MaxBytes    config.Size `json:"max_bytes,omitempty"`
 	Strategy    string      `json:"strategy,omitempty"` // a value of mqtt.shared_strategy
+	// Expiry is how long a backlog outlives its last subscriber. With 0, it ends at once.
+	Expiry time.Duration `json:"expiry,omitempty"`
 }
 
 // BacklogPolicyOf returns the policy that a configuration sets.
 func BacklogPolicyOf(cfg *config.Config) BacklogPolicy {
 	return BacklogPolicy{
 		MaxBacklogs: cfg.Limits.MaxGroupBacklogs, MaxMessages: cfg.Limits.MaxGroupBacklogMessages, MaxBytes: cfg.Limits.MaxGroupBacklogBytes,
-		Strategy: string(cfg.MQTT.SharedStrategy),
+		Strategy: string(cfg.MQTT.SharedStrategy), Expiry: cfg.Limits.GroupBacklogExpiry,
 	}
 }
 
@@ -72,6 +75,8 @@ type EndBacklog struct {
 	Name  string `json:"name"`
 	ID    uint64 `json:"id"`
 	Joins uint64 `json:"joins"`
+	// AbandonedAt, unless 0, keeps the backlog, and only sets QueueRecord.AbandonedAt.
+	AbandonedAt int64 `json:"abandoned_at,omitempty"`
 }
 
 // findPrefix returns the range of the queues whose names begin with prefix, which must end with a
@@ -105,7 +110,7 @@ func (t *Table) joinBacklog(c *JoinBacklog) (uint64, error) {
 		return 0, ErrName
 	case exists:
 		r := *t.Queues[i] // copy the record, because readers may hold the old one
-		r.Joins++
+		r.Joins, r.AbandonedAt = r.Joins+1, 0
 		t.Queues[i] = &r
 		return r.ID, nil
 	case !c.Create:
@@ -141,7 +146,12 @@ func (t *Table) endBacklog(c *EndBacklog) (uint64, error) {
 	if !exists || !IsBacklog(c.Name) || t.Queues[i].ID != c.ID || t.Queues[i].Joins != c.Joins {
 		return 0, ErrOutdated
 	}
-	t.Queues = slices.Delete(t.Queues, i, i+1)
+	if c.AbandonedAt == 0 {
+		t.Queues = slices.Delete(t.Queues, i, i+1)
+	} else if r := *t.Queues[i]; r.AbandonedAt == 0 {
+		r.AbandonedAt = c.AbandonedAt
+		t.Queues[i] = &r
+	}
 	return c.ID, nil
 }
 

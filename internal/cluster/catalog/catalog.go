@@ -65,6 +65,9 @@ type QueueRecord struct {
 	// the client that has created the backlog, or 0. It caps the backlog's max_bytes.
 	Joins     uint64      `json:"joins,omitempty"`
 	ByteQuota config.Size `json:"byte_quota,omitempty"`
+	// AbandonedAt is the node time, in milliseconds, since which a backlog has had no subscriber,
+	// or 0. See BacklogPolicy.Expiry.
+	AbandonedAt int64 `json:"abandoned_at,omitempty"`
 }
 
 // Place returns the placement of a partition's replicas.

@@ -20,6 +20,7 @@ type SharedGroup struct {
 	MaxBytes    int64  `json:"max_bytes" doc:"Size at which the oldest messages are dropped. 0: no limit."`
 	Dropped     uint64 `json:"dropped" doc:"Messages that limits and purges have removed."`
 	Oldest      string `json:"oldest,omitempty" doc:"Time at which the oldest message was stored."`
+	Expires     string `json:"expires,omitempty" doc:"Time at which the backlog is deleted unless a client subscribes. Omitted while the group has members."`
 	Leaderless  bool   `json:"leaderless,omitempty" doc:"Whether the backlog has no leader. The other fields may then be outdated."`
 }
 
@@ -48,6 +49,7 @@ func (a *api) listSharedGroups(_ context.Context, in *struct {
 		g := SharedGroup{
 			Name: q.Name, Depth: s.Depth, Bytes: s.PendingBytes, MaxMessages: limits.MaxDepth, MaxBytes: int64(limits.MaxBytes),
 			Dropped: s.Dropped, Oldest: a.optionalDate(s.Oldest), Leaderless: p.LacksLeader(),
+			Expires: a.optionalDate(a.Queues.BacklogExpiry(q.Name)),
 		}
 		for _, members := range s.Groups {
 			g.Connected, g.InFlight = members.Members-members.Suspended, members.Leased

@@ -264,7 +264,8 @@ func (nc *NodeComponents) deleteTenantQueues(ctx context.Context, ban *bans.Reco
 	return nc.Queues.ForgetDeletedQueues(ctx, tenant.ID(ban.Value))
 }
 
-// deleteTenantBacklogs deletes the tenant's messages from the queues that serve several tenants.
+// deleteTenantBacklogs deletes the backlogs of the tenant's groups, and its messages from the
+// queues that serve several tenants.
 func (nc *NodeComponents) deleteTenantBacklogs(ctx context.Context, ban *bans.Record) error {
 	isStale := false
 	isOfTenant := func(m *partition.Message) bool {
@@ -283,8 +284,15 @@ func (nc *NodeComponents) deleteTenantBacklogs(ctx context.Context, ban *bans.Re
 			return fmt.Errorf("queue %s: %w", q.Name, err)
 		}
 	}
-	for _, q := range nc.Queues.Backlogs() { // the tenant's own groups end with its sessions
-		if _, filter, _, _ := topic.ParseShared(q.Name); tenant.IsGlobal(filter) {
+	for _, q := range nc.Queues.Backlogs() {
+		if catalog.TenantOfBacklog(q.Name) == tenant.ID(ban.Value) {
+			if !nc.isDeleting(ban) {
+				return errNotDeleting
+			}
+			if err := nc.Queues.DeleteBacklog(ctx, q); err != nil {
+				return fmt.Errorf("backlog of %s: %w", q.Name, err)
+			}
+		} else if _, filter, _, _ := topic.ParseShared(q.Name); tenant.IsGlobal(filter) {
 			if err := q.RemoveIf(ctx, isOfTenant); err != nil && !q.IsDeleted() {
 				return fmt.Errorf("backlog of %s: %w", q.Name, err)
 			}

@@ -20,16 +20,16 @@ import (
 // TimelineEvent is something that happened to a cluster.
 type TimelineEvent struct {
 	Time     string   `json:"time" format:"date-time"`
-	Kind     string   `json:"kind" enum:"alarm,node,config,admin"`
+	Kind     string   `json:"kind" enum:"alarm,node,backlog,config,admin"`
 	Code     string   `json:"code,omitempty" doc:"Code of the alarm."`
 	Severity string   `json:"severity,omitempty" enum:"critical,warning" doc:"Omitted unless the event is the start of a problem."`
-	Subject  string   `json:"subject,omitempty" doc:"The subject of the alarm, the node that changed, or the caller who made the change."`
+	Subject  string   `json:"subject,omitempty" doc:"The subject of the alarm, the node that changed, the caller who made the change, or the group whose backlog was deleted."`
 	Text     string   `json:"text"`
 	Nodes    []string `json:"nodes,omitempty" doc:"Nodes that recorded the event. Only set in a cluster."`
 }
 
 // The values of TimelineEvent.Kind.
-const alarmEvent, nodeEvent, configEvent, adminEvent = "alarm", "node", "config", "admin"
+const alarmEvent, nodeEvent, configEvent, adminEvent, backlogEvent = "alarm", "node", "config", "admin", "backlog"
 
 // Timeline is one node's record of alarms, node changes and the actions of operators. It is safe
 // for concurrent use. The methods that add events do nothing on a nil Timeline.
@@ -111,6 +111,12 @@ func (t *Timeline) Record(c monitor.Transition) {
 	t.add(e)
 }
 
+// RecordDeletedBacklog adds the deletion of a group's backlog that still held messages.
+func (t *Timeline) RecordDeletedBacklog(group string, messages uint64) {
+	text := fmt.Sprintf("the backlog was deleted because the group had no subscriber; messages dropped: %d", messages)
+	t.add(TimelineEvent{Kind: backlogEvent, Severity: "warning", Subject: group, Text: text})
+}
+
 // Run saves the record when it has changed. When ctx is done, it records the stop of the node.
 func (t *Timeline) Run(ctx context.Context) {
 	for ctx.Err() == nil {
@@ -139,7 +145,7 @@ func (t *Timeline) events() (all []TimelineEvent) {
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	for _, kind := range []string{adminEvent, alarmEvent, nodeEvent} {
+	for _, kind := range []string{adminEvent, alarmEvent, backlogEvent, nodeEvent} {
 		for _, e := range cmp.Or(t.byKind[kind], new(fairShareList[TimelineEvent])).list {
 			all = append(all, e.value)
 		}
@@ -158,7 +164,7 @@ func (nc *NodeComponents) localTimeline(context.Context, *struct{}) (*[]Timeline
 
 func (a *api) listTimeline(ctx context.Context, in *struct {
 	Paging
-	Kind string `query:"kind" enum:"alarm,node,config,admin" doc:"Only events of this kind."`
+	Kind string `query:"kind" enum:"alarm,node,backlog,config,admin" doc:"Only events of this kind."`
 }) (page Page[TimelineEvent], err error) {
 	responses, missing, err := callNodes(ctx, &a.NodeComponents, peerCall{method: "Timeline"}, &struct{}{}, a.localTimeline)
 	if err != nil {

@@ -77,11 +77,18 @@ func (s *groupDispatchState) forgetDenials() {
 	s.denied = deniedMessages{}
 }
 
-// DropUnwanted settles the messages that no connected member may receive, as if the group's filter
-// had excluded them. It does nothing unless the number of those members equals subscribers.
-func (d *Dispatcher) DropUnwanted(group string, subscribers int) {
+// HasUnwanted reports whether there are messages that no connected member may receive, and the
+// number of those members equals subscribers.
+func (d *Dispatcher) HasUnwanted(group string, subscribers int) bool {
 	c := d.findGroup(group)
-	if c == nil || len(c.keyOwners()) != subscribers {
+	return c != nil && len(c.denied.unwanted) > 0 && len(c.keyOwners()) == subscribers
+}
+
+// DropUnwanted settles the messages that no connected member may receive, as if the group's filter
+// had excluded them.
+func (d *Dispatcher) DropUnwanted(group string) {
+	c := d.findGroup(group)
+	if c == nil {
 		return
 	}
 	for _, it := range c.denied.unwanted {

@@ -17,7 +17,7 @@ interface TimelineEvent {
   nodes?: string[]
 }
 
-const kinds: Record<string, string> = { alarm: 'Alarm', node: 'Node', config: 'Settings', admin: 'Admin action' }
+const kinds: Record<string, string> = { alarm: 'Alarm', node: 'Node', backlog: 'Deleted backlog', config: 'Settings', admin: 'Admin action' }
 
 function linkOf(e: TimelineEvent): string | undefined {
   if (e.code) return alarmLink({ code: e.code, subject: e.subject })
@@ -40,7 +40,7 @@ export function Timeline({ route }: { route: Route }) {
       <Head title="Timeline">
         <select name="kind" aria-label="Kind of event" value={kind} onChange={(e) => setQuery({ kind: e.currentTarget.value || undefined, after: undefined })}>
           <option value="">All events</option>
-          {Object.entries(kinds).slice(0, hasRole('admin') ? 4 : 2).map(([name, label]) => <option key={name} value={name}>{label}</option>)}
+          {Object.entries(kinds).slice(0, hasRole('admin') ? 5 : 3).map(([name, label]) => <option key={name} value={name}>{label}</option>)}
         </select>
       </Head>
       <ErrorMessage failure={failure} />
