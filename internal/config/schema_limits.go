@@ -123,8 +123,9 @@ type Limits struct {
 	MaxGroupsPerFilter int `yaml:"max_groups_per_filter" min:"0" max:"100000000" reload:"yes"`
 
 	// Maximum number of shared subscription groups that have a backlog, which is every group with a
-	// persistent member at QoS 1 or 2. A subscription that needs another one is rejected with Quota
-	// exceeded (0x97). 0: no limit.
+	// persistent member at QoS 1 or 2. One user or tenant can create four fifths of the ones that
+	// the others have left. A subscription that needs another one is rejected with Quota exceeded
+	// (0x97). 0: no limit.
 	MaxGroupBacklogs int `yaml:"max_group_backlogs" min:"0" max:"1000000" reload:"yes"`
 
 	// How long the backlog of a shared subscription group outlives the group's last subscription.

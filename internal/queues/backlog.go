@@ -130,7 +130,7 @@ func (qs *Set) JoinBacklog(c *Consumer, needsBacklog bool, by AutoCreator) error
 	c.Subscribe()
 	known, ended := qs.find(name), qs.backlogs.ended.Load()
 	if needsBacklog || known != nil || qs.o.Replicas.Table().FindQueue(name) != nil {
-		q, err := qs.commitJoin(ctx, &catalog.JoinBacklog{Name: name, Create: needsBacklog, MaxBytes: config.Size(by.MaxBytes), MaxOfTenant: by.Max})
+		q, err := qs.commitJoin(ctx, &catalog.JoinBacklog{Name: name, Create: needsBacklog, MaxBytes: config.Size(by.MaxBytes), Creator: by.Name, MaxOfCreator: by.Max})
 		if err != nil && (needsBacklog || !errors.Is(err, catalog.ErrNotFound)) {
 			return err
 		}

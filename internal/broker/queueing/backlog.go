@@ -109,7 +109,7 @@ func (s *pendingSubscribe) finishMember(j *pendingQueueFilter) error {
 		}
 		return nil
 	case errors.Is(j.err, catalog.ErrTooManyBacklogs):
-		j.err = &mqtt.Error{Code: mqtt.QuotaExceeded, Reason: "too many shared subscription groups have persistent members; raise limits.max_group_backlogs or the tenant's max_queues"}
+		j.err = &mqtt.Error{Code: mqtt.QuotaExceeded, Reason: "too many shared subscription groups have persistent members; raise limits.max_group_backlogs, or the max_queues of the user or tenant"}
 	case errors.Is(j.err, catalog.ErrName):
 		j.err = invalid("a shared subscription of a persistent session must not be longer than 2048 bytes")
 	case !errors.Is(j.err, replog.ErrFull):

@@ -64,9 +64,10 @@ type JoinBacklog struct {
 	Create bool   `json:"create,omitempty"`
 	// MaxBytes and Unreachable apply to a new backlog; see QueueRecord.ByteQuota and CreateQueue.
 	MaxBytes config.Size `json:"max_bytes,omitempty"`
-	// MaxOfTenant, unless 0, limits the backlogs of the group's tenant.
-	MaxOfTenant int      `json:"max_of_tenant,omitempty"`
-	Unreachable []uint64 `json:"unreachable,omitempty"`
+	// MaxOfCreator, unless 0, limits the backlogs of Creator, and those of the group's tenant.
+	Creator      string   `json:"creator,omitempty"`
+	MaxOfCreator int      `json:"max_of_creator,omitempty"`
+	Unreachable  []uint64 `json:"unreachable,omitempty"`
 }
 
 // EndBacklog is the change that deletes a backlog without subscribers. It fails with ErrOutdated
@@ -115,11 +116,11 @@ func (t *Table) joinBacklog(c *JoinBacklog) (uint64, error) {
 		return r.ID, nil
 	case !c.Create:
 		return 0, ErrNotFound
-	case !t.hasRoomForBacklog(TenantOfBacklog(c.Name), c.MaxOfTenant):
+	case !t.hasRoomForBacklog(c):
 		return 0, ErrTooManyBacklogs
 	}
 	r := &QueueRecord{
-		ID: t.NextID, Name: c.Name, Settings: t.Configuration.Backlogs.settingsOf(c.MaxBytes), ByteQuota: c.MaxBytes,
+		ID: t.NextID, Name: c.Name, Creator: c.Creator, Settings: t.Configuration.Backlogs.settingsOf(c.MaxBytes), ByteQuota: c.MaxBytes,
 		Groups: []uint64{t.NextGroup}, InitialGroups: []ConsumerGroup{{Name: BacklogGroup}},
 	}
 	r.Placements = t.placeNewQueue(&r.Settings, c.Unreachable)
@@ -129,13 +130,19 @@ func (t *Table) joinBacklog(c *JoinBacklog) (uint64, error) {
 	return r.ID, nil
 }
 
-// hasRoomForBacklog reports whether the limit, a tenant's share of it and its quota allow another
-// backlog.
-func (t *Table) hasRoomForBacklog(of tenant.ID, quota int) bool {
-	limit, own := t.Configuration.Backlogs.MaxBacklogs, 0
-	if of != "" {
+// hasRoomForBacklog reports whether the limit, the share of a user or tenant, and its quota allow
+// another backlog.
+func (t *Table) hasRoomForBacklog(c *JoinBacklog) bool {
+	limit, quota, own := t.Configuration.Backlogs.MaxBacklogs, c.MaxOfCreator, 0
+	if of := TenantOfBacklog(c.Name); of != "" {
 		from, to := t.findPrefix(message.SharePrefix + string(of) + ":")
 		own = to - from
+	} else if c.Creator != "" {
+		for _, r := range t.Backlogs() {
+			if r.Creator == c.Creator {
+				own++
+			}
+		}
 	}
 	free := limit - len(t.Backlogs())
 	return (quota == 0 || own < quota) && (limit == 0 || free > 0 && own <= tenant.ShareFactor*(free-1))

@@ -293,7 +293,7 @@ func (t *Table) create(c *CreateQueue) (uint64, error) {
 	partitions, made := c.Settings.Partitions-backlogs, 0
 	for _, r := range t.Queues {
 		partitions += len(r.Groups)
-		if r.Creator == c.Creator {
+		if r.Creator == c.Creator && !IsBacklog(r.Name) {
 			made++
 		}
 	}
