@@ -246,8 +246,8 @@ func (w *worker) settleMember(cs *consumer, p *queues.Partition, token partition
 	cs.member.RecordSettlement(now)
 	p.Settle(token, queues.Done, now)
 	w.pumpLater(p)
-	if cs.isFinishing.Load() {
-		cs.leaveIfFinished()
+	if cs.isFinishing.Load() { // the partition may not have all acknowledgements of this turn yet
+		w.all.b.Post(cs.client, (*finishingMember)(cs))
 	}
 }
 
@@ -270,6 +270,8 @@ func (f *finishingMember) Return(*broker.Worker, *session.ReturnedMessage) {
 	cs.member.Detach(true)
 	cs.leaveIfFinished()
 }
+
+func (f *finishingMember) RunTask(*netpoll.Turn) { (*consumer)(f).leaveIfFinished() }
 
 // leaveIfFinished removes a member that has unsubscribed, unless it has messages in flight.
 func (c *consumer) leaveIfFinished() {

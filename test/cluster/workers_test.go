@@ -1,0 +1,25 @@
+package cluster
+
+import (
+	"fmt"
+	"slices"
+	"testing"
+
+	"github.com/millrace-mq/millrace/test/wire"
+)
+
+func TestAcknowledgementsAfterUnsubscribeCount(t *testing.T) {
+	g := groupRig{standalone(t), t, "jobs"}
+	first := g.join(0, "first", 1, 3600, 10)
+	g.publishNumbered(t, 0, g.name, 10)
+	var acks [][]byte
+	for range 10 {
+		acks = append(acks, wire.Ack(wire.PUBACK, first.Expect(wire.PUBLISH).ID))
+	}
+	second := g.join(0, "second", 1, 3600, 10)
+	first.Unsubscribe(g.filter())
+	first.Write(slices.Concat(acks...))
+	first.Ping()
+	g.joinClean(0, "publisher").Publish(wire.Publish{Topic: g.name, Payload: "new", QoS: 1})
+	second.Deliver(g.name, "new")
+}
