@@ -375,7 +375,9 @@ func (p *Publication) deliverLocked(c *Client, s *subscription, same *encodedPub
 		return
 	case kept != nil:
 		kept.requestReattach()
-		if p.m.QoS > 0 && s.QoS > 0 {
+		if p.m.QoS > 0 && s.QoS > 0 && s.Shared() && w.b.queues != nil {
+			s = atQoS0(s)
+		} else if p.m.QoS > 0 && s.QoS > 0 {
 			// Set the waiter that is notified when the session has stored the message. An outbox
 			// message needs none here, because recordOutboxArrival registers its waiter.
 			delivery := kept.beginDelivery(w)

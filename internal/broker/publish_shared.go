@@ -83,6 +83,22 @@ func (p *Publication) HasBacklog(with SharedGroupKey) bool {
 // its group's backlog.
 func (c *Client) NeedsBacklog(s *session.Subscription) bool { return s.QoS > 0 && c.hasFlag(isDurable) }
 
+// UseBacklog records that the group of the shared subscription s has a backlog. The caller must
+// hold the client's mutex.
+func (c *Client) UseBacklog(s *session.Subscription) {
+	if from, ok := sharedSource(s); ok {
+		from.needsBacklog.Store(c.NeedsBacklog(s))
+	}
+}
+
+// atQoS0 returns a copy of s for a direct delivery to a durable member, whose session must not
+// store the message.
+func atQoS0(s *subscription) *subscription {
+	lower := &subscription{Filter: s.Filter, Owner: s.Owner, SubOptions: s.SubOptions}
+	lower.QoS = 0
+	return lower
+}
+
 // KeyOf returns the key of a router group.
 func KeyOf[S any](g *topic.Group[S]) SharedGroupKey { return SharedGroupKey{g.Name, g.Filter} }
 

@@ -190,8 +190,10 @@ func (c *Client) beginSubscription(w *Worker, s, old *subscription) {
 		w.recordSubscription(history.Subscribed, s)
 	} else { // the existing subscription stays in the router; only its options changed
 		w.b.router.Touch(routingFilter(old.Filter))
-		if from, ok := sharedSource(old); ok {
-			from.needsBacklog.Store(w.b.queues != nil && c.NeedsBacklog(old))
+		// A member that raises its QoS keeps its direct deliveries until UseBacklog is called
+		// ([MQTT-3.8.4-4]).
+		if from, ok := sharedSource(old); ok && !c.NeedsBacklog(old) {
+			from.needsBacklog.Store(false)
 		}
 	}
 	r := rewindOf(s)

@@ -23,3 +23,20 @@ func TestAcknowledgementsAfterUnsubscribeCount(t *testing.T) {
 	g.joinClean(0, "publisher").Publish(wire.Publish{Topic: g.name, Payload: "new", QoS: 1})
 	second.Deliver(g.name, "new")
 }
+
+func TestMemberLosesNothingWhileItRaisesItsQoS(t *testing.T) {
+	const total = 40
+	g := groupRig{standalone(t), t, "jobs"}
+	member, publisher := g.join(0, "member", 0, 3600, total), g.joinClean(0, "publisher")
+	for i := range total {
+		if i == 10 {
+			member.Write(wire.Subscribe(wire.V5, member.ID(), []wire.Sub{{Filter: g.filter(), Options: 1}}))
+		}
+		publisher.Publish(wire.Publish{Topic: g.name, Payload: fmt.Sprint(i), QoS: 1})
+	}
+	for received := 0; received < total; {
+		if member.Read().Type == wire.PUBLISH {
+			received++
+		}
+	}
+}

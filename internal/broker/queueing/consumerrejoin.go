@@ -134,6 +134,9 @@ func (q *Queues) join(cs *consumer) {
 	here := c.Connection() != nil && consumersOf(c).contains(cs) && cs.sub.Reach != session.ReachNone && cs.member.IsSubscribed()
 	if here && cs.isMember() {
 		q.ensureBacklog(cs)
+		if q.find(cs) != nil {
+			c.UseBacklog(cs.sub)
+		}
 	}
 	c.Unlock()
 	if !here {
