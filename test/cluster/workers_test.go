@@ -5,6 +5,7 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
@@ -39,4 +40,22 @@ func TestMemberLosesNothingWhileItRaisesItsQoS(t *testing.T) {
 			received++
 		}
 	}
+}
+
+// Each will matches the group of its own client, whose backlog ends at the same moment.
+func TestEndingBacklogDoesNotRepeatAWill(t *testing.T) {
+	const total = 150
+	g := groupRig{standalone(t, "limits.group_backlog_expiry=0s"), t, "status"}
+	reader := g.join(0, "reader", 1, 3600, 2*total)
+	for i := range total {
+		c := wire.Dial(t, wire.TCP, g.addr(0), wire.V5, "service")
+		will := &wire.Will{Topic: g.name, Payload: fmt.Sprint(i), QoS: 2}
+		c.Join(wire.Connect{ClientID: fmt.Sprint("service", i), Will: will, Props: []wire.Prop{wire.Num(wire.SessionExpiry, 3600)}})
+		c.Write(wire.Subscribe(wire.V5, c.ID(), []wire.Sub{{Filter: fmt.Sprint("$share/own", i, "/status"), Options: 1}}))
+		c.Await(wire.SUBACK)
+		c.Write(wire.Disconnect(wire.V5, byte(mqtt.DisconnectWithWill), wire.Num(wire.SessionExpiry, 0)))
+		c.Closed()
+	}
+	g.expectAll(g.take(reader, total), total)
+	reader.Quiet()
 }

@@ -441,7 +441,8 @@ func (b *publishBatch) result(i int) broker.PublishResult {
 	// The batch failed because the queue was deleted. This case excludes a message that follows a
 	// failed message from the same publisher, because that publisher must be disconnected instead.
 	case err != nil && b.isQueueDeleted() && !to.Overtakes():
-		if b.admitted { // treat the message as stored and then deleted with the queue
+		// Treat the message as stored and then deleted with the queue.
+		if b.admitted || b.p.Queue().IsBacklog() {
 			return broker.PublishResult{}
 		}
 		return broker.RefusedWith(catalog.ErrNotFound)
