@@ -63,7 +63,8 @@ type WorkerQueues interface {
 	// Throttle pauses reading from a publisher while too many queue writes are pending.
 	Throttle(connection *Connection)
 	// JoinGroup completes an accepted shared subscription, and returns true, if that needs no wait.
-	JoinGroup(c *Client, filter string) bool
+	// packetID is that of the SUBSCRIBE.
+	JoinGroup(c *Client, filter string, packetID uint16) bool
 	// Subscribe processes the queue filters of a SUBSCRIBE, and those for which JoinGroup returned
 	// false, and then sends the SUBACK. queueIndexes lists the indexes of those filters, and codes
 	// holds the reason codes so far.
@@ -88,6 +89,9 @@ type QueueCapture interface {
 type QueueConsumers interface {
 	// Attach restarts delivery to a resumed session. The caller must not hold the client's mutex.
 	Attach(w *Worker)
+	// SubackSent starts delivery to the consumers that the SUBSCRIBE with the given packet
+	// identifier has added. The caller must not hold the client's mutex.
+	SubackSent(packetID uint16)
 	// CapacityAvailable signals that the client may be able to accept more messages. The caller
 	// must hold the client's mutex.
 	CapacityAvailable(w *Worker)

@@ -33,6 +33,7 @@ func (c *Connection) onSubscribe(w *Worker, h mqtt.Header, body []byte) error {
 	ack.PacketID, ack.Codes = p.PacketID, ack.Codes[:0]
 	// These hold the indexes of the filters that refer to queues, and that wait for a backlog.
 	var ofQueues, ofBacklogs []int
+	done := (*Connection).pump
 	for i := range p.Subscriptions {
 		if i >= c.maxFiltersPerPacket() {
 			code := c.RefuseFilter(w, c.client.NewSubscription(p, &p.Subscriptions[i]), errTooManyFilters)
@@ -51,8 +52,11 @@ func (c *Connection) onSubscribe(w *Worker, h mqtt.Header, body []byte) error {
 		}
 		if !code.IsError() {
 			w.b.Events.announceFilter(w, c, p.Subscriptions[i].Filter, int(code))
-			if s.Shared() && w.queues != nil && !w.queues.JoinGroup(c.client, s.Filter) {
-				ofBacklogs = append(ofBacklogs, i)
+			if s.Shared() && w.queues != nil {
+				done = afterSuback(p.PacketID)
+				if !w.queues.JoinGroup(c.client, s.Filter, p.PacketID) {
+					ofBacklogs = append(ofBacklogs, i)
+				}
 			}
 		} else if code == mqtt.NotAuthorized && c.disconnectsOnDenial() {
 			return errDenied
@@ -65,8 +69,22 @@ func (c *Connection) onSubscribe(w *Worker, h mqtt.Header, body []byte) error {
 		w.queues.Subscribe(c, p, append(ofQueues, ofBacklogs...), slices.Clone(ack.Codes))
 		return nil
 	}
-	c.answerAfterBoundaries(w, ack, (*Connection).subackAfterPropagation, (*Connection).pump)
+	c.answerAfterBoundaries(w, ack, (*Connection).subackAfterPropagation, done)
 	return nil
+}
+
+// afterSuback returns the action that follows the SUBACK with the given packet identifier, if that
+// may have added consumers.
+func afterSuback(id uint16) func(*Connection, *Worker) {
+	return func(c *Connection, w *Worker) {
+		c.client.mu.Lock()
+		g := c.client.Consumers()
+		c.client.mu.Unlock()
+		if g != nil {
+			g.SubackSent(id)
+		}
+		c.pump(w)
+	}
 }
 
 // subackFailure converts a failure code for the client's protocol version.
@@ -80,9 +98,10 @@ func (c *Connection) subackFailure(code mqtt.ReasonCode) mqtt.ReasonCode {
 // Suback sends ack once the subscriptions are on disk and known to the other nodes, and their
 // replays from history are ready to start. It then runs the callback.
 func (c *Connection) Suback(w *Worker, ack *mqtt.Suback, done func()) {
+	start := afterSuback(ack.PacketID)
 	c.answerAfterBoundaries(w, ack, (*Connection).subackAfterPropagation, func(c *Connection, w *Worker) {
 		done()
-		c.pump(w)
+		start(c, w)
 	})
 }
 

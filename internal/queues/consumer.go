@@ -126,6 +126,14 @@ func (c *Consumer) NotifyRoom(p *Partition) {
 	}
 }
 
+// Resume is like NotifyRoom for all partitions, and wakes them.
+func (c *Consumer) Resume() {
+	for _, p := range c.Queue.Partitions {
+		c.NotifyRoom(p)
+		p.Wake()
+	}
+}
+
 // attach starts or resumes delivery to c. If c already has a slot in the partition, i is the index
 // of that slot. If i is negative, attach allocates a new slot. It returns the slot's index. ok is
 // false if the consumer's group does not exist.

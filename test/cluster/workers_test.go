@@ -59,3 +59,20 @@ func TestEndingBacklogDoesNotRepeatAWill(t *testing.T) {
 	g.expectAll(g.take(reader, total), total)
 	reader.Quiet()
 }
+
+func TestSubackPrecedesWaitingMessages(t *testing.T) {
+	no := standalone(t)
+	for i := range 10 {
+		for filter, topic := range map[string]string{"$share/workers/jobs%d": "jobs%d", "$queue/jobs%d": "$queue/jobs%d"} {
+			filter, topic = fmt.Sprintf(filter, i), fmt.Sprintf(topic, i)
+			old := no.joinPersistent(0, "old"+filter, 3600)
+			old.Subscribe(filter, 1)
+			old.Leave()
+			no.publishNumbered(t, 0, topic, 3)
+			c := no.joinPersistent(0, "new"+filter, 3600)
+			c.Write(wire.Subscribe(wire.V5, c.ID(), []wire.Sub{{Filter: filter, Options: 1}}))
+			c.Expect(wire.SUBACK)
+			c.Expect(wire.PUBLISH)
+		}
+	}
+}

@@ -69,10 +69,15 @@ func lockedMember(c *broker.Client, filter string) (cs *consumer, needsBacklog b
 }
 
 // JoinGroup implements broker.WorkerQueues.
-func (w *worker) JoinGroup(c *broker.Client, filter string) bool {
+func (w *worker) JoinGroup(c *broker.Client, filter string, packetID uint16) bool {
 	cs, needsBacklog := lockedMember(c, filter)
 	if cs == nil {
 		return true // the session has just moved
+	}
+	if !cs.member.IsSubscribed() {
+		c.Lock()
+		cs.awaitedSuback = packetID
+		c.Unlock()
 	}
 	if !w.all.set.JoinAtOnce(cs.member, needsBacklog) {
 		return false

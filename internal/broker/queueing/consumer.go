@@ -26,6 +26,9 @@ type consumer struct {
 	// The following fields are guarded by the client's mutex.
 	sub    *session.Subscription // the session's entry for this subscription
 	leased int                   // number of messages delivered and not yet settled
+	// awaitedSuback is the packet identifier of the SUBACK that must precede the first delivery, or
+	// 0.
+	awaitedSuback uint16
 	// waiting lists, in FIFO order, the partitions that had messages while the consumer's window
 	// (its limit of unsettled messages) was full. The partitions are served in rotation, and each
 	// may deliver a limited number of messages at a time (see remainingQuota).

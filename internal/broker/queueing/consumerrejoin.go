@@ -195,7 +195,7 @@ func (r *rejoiningConsumer) attach() {
 // replace returns a consumer of q that takes over the subscription. The caller must hold the
 // client's mutex.
 func (c *consumer) replace(q *queues.Queue) *consumer {
-	cs := &consumer{all: c.all, client: c.client, sub: c.sub, queueFilter: c.queueFilter, presentSince: c.presentSince}
+	cs := &consumer{all: c.all, client: c.client, sub: c.sub, queueFilter: c.queueFilter, presentSince: c.presentSince, awaitedSuback: c.awaitedSuback}
 	more := &session.RareSubOptions{Source: cs}
 	if c.isMember() {
 		cs.source = more
@@ -225,7 +225,7 @@ func (c *clientConsumers) Attach(w *broker.Worker) {
 	c.client.Lock()
 	list := slices.Clone(c.list)
 	for _, cs := range list {
-		cs.presentSince = w.Turn().Now()
+		cs.presentSince, cs.awaitedSuback = w.Turn().Now(), 0
 	}
 	c.client.Unlock()
 	for _, cs := range list {

@@ -24,6 +24,8 @@ func (w *worker) Deliver(p *queues.Partition, dc *queues.Consumer, d *partition.
 	c.Lock()
 	defer c.Unlock()
 	switch {
+	case cs.awaitedSuback != 0:
+		return partition.NoRoom
 	case !w.Ready(c):
 		return cs.block(p)
 	case cs.leased >= cs.member.Window(), len(cs.waiting) > 0 && !cs.serves(p):
@@ -299,9 +301,6 @@ func (cs *consumer) retrySoon() {
 	member := cs.member
 	time.AfterFunc(spaceRetryDelay, func() { // fires once
 		cs.awaitsSpace.Store(false)
-		for _, p := range member.Queue.Partitions {
-			member.NotifyRoom(p)
-			p.Wake()
-		}
+		member.Resume()
 	})
 }

@@ -257,7 +257,7 @@ func (s *pendingSubscribe) finish() {
 	for _, j := range s.jobs {
 		code, err := mqtt.UnspecifiedError, j.err
 		if err == nil {
-			if code, err = w.join(connection, j); err != nil {
+			if code, err = w.join(connection, j, s.id); err != nil {
 				connection.Fail(w.Worker, err)
 				return
 			}
@@ -284,10 +284,11 @@ func (s *pendingSubscribe) finish() {
 	connection.Suback(w.Worker, &ack, func() { connection.ResumeReading(broker.StopAnswer) })
 }
 
-// join adds the subscription for j, whose consumer group exists, and starts delivery.
-func (w *worker) join(connection *broker.Connection, j *pendingQueueFilter) (mqtt.ReasonCode, error) {
+// join adds the subscription for j, whose consumer group exists. Delivery starts after the SUBACK
+// with the given packet identifier.
+func (w *worker) join(connection *broker.Connection, j *pendingQueueFilter, packetID uint16) (mqtt.ReasonCode, error) {
 	c := connection.Client()
-	cs := &consumer{all: w.all, client: c, sub: j.sub, queueFilter: j.f}
+	cs := &consumer{all: w.all, client: c, sub: j.sub, queueFilter: j.f, awaitedSuback: packetID}
 	c.Lock()
 	// Permissions may have changed while the group was being created.
 	if err := j.f.authorize(w.all, c, j.group.Name); err != nil {
@@ -346,4 +347,19 @@ func (w *worker) join(connection *broker.Connection, j *pendingQueueFilter) (mqt
 	}
 	w.all.attach(cs)
 	return code, nil
+}
+
+// SubackSent implements broker.QueueConsumers.
+func (c *clientConsumers) SubackSent(packetID uint16) {
+	var started []*queues.Consumer
+	c.client.Lock()
+	for _, cs := range c.list {
+		if cs.awaitedSuback == packetID {
+			cs.awaitedSuback, started = 0, append(started, cs.member)
+		}
+	}
+	c.client.Unlock()
+	for _, member := range started {
+		member.Resume()
+	}
 }
