@@ -34,8 +34,8 @@ type Consumer struct {
 }
 
 // SetWindow sets the maximum number of messages in flight to the consumer to n. Call it before
-// Attach. The parameter own is true if the consumer requested n explicitly. If it is false, the
-// prefetch setting of the queue or consumer group caps n.
+// Attach or AnnounceWindow. The parameter own is true if the consumer requested n explicitly. If it
+// is false, the prefetch setting of the queue or consumer group caps n.
 func (c *Consumer) SetWindow(n int, own bool) {
 	c.window.Store(int32(n))
 	c.explicitWindow.Store(own)
@@ -49,6 +49,21 @@ func (c *Consumer) Window() int {
 		n = min(n, s.PrefetchOf(c.Group))
 	}
 	return n
+}
+
+// AnnounceWindow passes the consumer's window to the leaders of the partitions to which it is
+// attached. The caller must arrange for Pump to run afterwards.
+func (c *Consumer) AnnounceWindow() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for number, i := range c.slots {
+		p := c.Queue.Partitions[number]
+		p.mu.Lock()
+		if i >= 0 && p.mu.slots[i].consumer == c && !p.mu.slots[i].leaving {
+			p.join(i)
+		}
+		p.mu.Unlock()
+	}
 }
 
 // RecordSettlement records that the consumer acknowledged or rejected a message at the given time.

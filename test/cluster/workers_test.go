@@ -76,3 +76,29 @@ func TestSubackPrecedesWaitingMessages(t *testing.T) {
 		}
 	}
 }
+
+// joinWithoutWindow connects a member that sets no Receive Maximum.
+func (g groupRig) joinWithoutWindow(node int, id string) *wire.Conn {
+	c := g.joinPersistent(node, g.name+id, 3600)
+	c.Subscribe(g.filter(), 1)
+	return c
+}
+
+func TestMemberHoldsOnlyWhatItProcesses(t *testing.T) {
+	const total, initial = 400, 20
+	g := groupRig{start(t, 3), t, "jobs"}
+	hung := g.joinWithoutWindow(0, "hung")
+	g.publishNumbered(t, 1, g.name, total)
+	for range initial {
+		hung.Expect(wire.PUBLISH)
+	}
+	batcher := g.joinWithoutWindow(2, "batcher")
+	for _, size := range []int{initial, 2 * initial, 4 * initial} {
+		var acks [][]byte
+		for range size {
+			acks = append(acks, wire.Ack(wire.PUBACK, batcher.Expect(wire.PUBLISH).ID))
+		}
+		batcher.Write(slices.Concat(acks...))
+	}
+	hung.Quiet()
+}

@@ -250,6 +250,9 @@ func (w *worker) settleMember(cs *consumer, p *queues.Partition, token partition
 	now := w.Turn().Now()
 	cs.member.RecordSettlement(now)
 	p.Settle(token, queues.Done, now)
+	if cs.isResized.Load() && cs.isResized.Swap(false) {
+		cs.member.AnnounceWindow()
+	}
 	w.pumpLater(p)
 	if cs.isFinishing.Load() { // the partition may not have all acknowledgements of this turn yet
 		w.all.b.Post(cs.client, (*finishingMember)(cs))

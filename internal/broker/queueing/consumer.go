@@ -45,6 +45,8 @@ type consumer struct {
 	// These fields are for a member of a shared subscription group.
 	reach          session.FilterPermission // of sub at the last review or attachment
 	presentSince   int64                    // node time of its SUBSCRIBE or later CONNECT
+	window         memberWindow             // of its current connection
+	isResized      atomic.Bool              // the backlog does not know the current window
 	isCreating     bool                     // see ensureBacklog
 	isUnsubscribed bool                     // see unsubscribeMember
 	isFinishing    atomic.Bool              // isUnsubscribed, for use without the mutex
@@ -58,7 +60,11 @@ type consumer struct {
 // other consumer competes for the stream's messages. The caller must hold the client's mutex.
 func (c *consumer) resize() {
 	s := c.client.Session()
-	c.member.SetWindow(s.Window(), c.stream || c.isMember() || s.HasReceiveMaximum())
+	if c.isMember() {
+		c.member.SetWindow(c.chooseMemberWindow(), true)
+	} else {
+		c.member.SetWindow(s.Window(), c.stream || s.HasReceiveMaximum())
+	}
 }
 
 // partition decodes a delivery token into its partition and lease token. The partition is nil if

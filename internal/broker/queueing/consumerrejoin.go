@@ -225,7 +225,7 @@ func (c *clientConsumers) Attach(w *broker.Worker) {
 	c.client.Lock()
 	list := slices.Clone(c.list)
 	for _, cs := range list {
-		cs.presentSince, cs.awaitedSuback = w.Turn().Now(), 0
+		cs.presentSince, cs.awaitedSuback, cs.window = w.Turn().Now(), 0, memberWindow{}
 	}
 	c.client.Unlock()
 	for _, cs := range list {

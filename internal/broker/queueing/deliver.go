@@ -177,6 +177,13 @@ func (c *consumer) Settling(oldest bool, now int64) {
 	if oldest {
 		g.lastSettledAt = now
 	}
+	if c.isMember() {
+		c.window.recordAck(now)
+		if n := c.chooseMemberWindow(); n != c.member.Window() {
+			c.member.SetWindow(n, true)
+			c.isResized.Store(true)
+		}
+	}
 	c.releaseSlot(g)
 }
 

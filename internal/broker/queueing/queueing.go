@@ -11,6 +11,7 @@
 //	deliver.go         delivery and settlement
 //	consumerrejoin.go  rejoining after a queue or group is deleted
 //	backlog.go         members of shared subscription groups, as consumers of their backlog
+//	memberwindow.go    the window of such a member
 //	streamcursor.go    stream cursors, which are deleted with their sessions
 //
 // The package implements broker.Queues and queues.PumpScheduler. An event loop collects its work
