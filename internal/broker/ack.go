@@ -119,21 +119,15 @@ func (c *Connection) applyAck(w *Worker, a *mqtt.Ack) (done bool, err error) {
 // full. It then continues any replay from history and any delivery of retained messages.
 func (c *Connection) pump(w *Worker) {
 	client := c.client
-	now := w.turn.Now()
 	client.mu.Lock()
 	if len(client.readRare().interrupted) > 0 {
 		client.repeatGapNotices(w)
 	}
-	for w.Ready(client) {
-		d, m, ok := client.sess.Next(now)
-		if !ok {
-			break
-		}
-		w.Send(client, m, &d)
-	}
+	spared := 0
 	if g := client.Consumers(); g != nil {
-		g.CapacityAvailable(w)
+		spared = g.ShareWindow(w)
 	}
+	w.sendQueued(client, spared)
 	if len(client.readRare().rewinding) > 0 {
 		client.catchUp(w)
 	}
@@ -144,5 +138,30 @@ func (c *Connection) pump(w *Worker) {
 	client.mu.Unlock()
 	if r := client.readRare().replay; r != nil {
 		r.advance(w, c)
+	}
+}
+
+// sendQueued sends the session's queued messages until the outbound buffer is full, or only spared
+// slots of the in-flight window are free. The caller must hold the client's mutex.
+func (w *Worker) sendQueued(c *Client, spared int) {
+	for now := w.turn.Now(); w.Ready(c) && (spared == 0 || c.sess.FreeLeaseWindow() > spared); {
+		d, m, ok := c.sess.Next(now)
+		if !ok {
+			return
+		}
+		w.Send(c, m, &d)
+	}
+}
+
+// UseSparedWindow gives the session's queued messages the part of the window that the client's
+// consumers have left, except for spared slots. The caller must hold the client's mutex.
+func (w *Worker) UseSparedWindow(c *Client, spared int) {
+	if !c.sess.HasQueued() {
+		return
+	}
+	w.sendQueued(c, spared)
+	if d := c.durable; d != nil {
+		d.readAhead(0)
+		w.MarkDirty()
 	}
 }

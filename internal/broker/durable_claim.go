@@ -80,7 +80,7 @@ func (w *Worker) endLease(c *Client, lease session.SettledDelivery) {
 	lessor.Settling(false, 0)
 	w.leases = append(w.leases, lease)
 	if g := c.Consumers(); g != nil {
-		g.CapacityAvailable(w)
+		g.ShareWindow(w)
 	}
 }
 

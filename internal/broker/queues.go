@@ -92,9 +92,10 @@ type QueueConsumers interface {
 	// SubackSent starts delivery to the consumers that the SUBSCRIBE with the given packet
 	// identifier has added. The caller must not hold the client's mutex.
 	SubackSent(packetID uint16)
-	// CapacityAvailable signals that the client may be able to accept more messages. The caller
-	// must hold the client's mutex.
-	CapacityAvailable(w *Worker)
+	// ShareWindow signals that the client may be able to accept more messages. It returns how many
+	// free slots of the in-flight window the session's queued messages must leave to the consumers,
+	// which then call Worker.UseSparedWindow. The caller must hold the client's mutex.
+	ShareWindow(w *Worker) (spared int)
 	// Member returns the consumer that Queues.AddMember has made for s, or nil. The caller must
 	// hold the client's mutex.
 	Member(s *session.Subscription) QueueLeaseSource

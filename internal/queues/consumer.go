@@ -120,12 +120,13 @@ func (c *Consumer) Detach(keep bool) {
 }
 
 // NotifyRoom resumes delivery from p after the consumer declined a message with partition.NoRoom.
-// The caller must arrange for Pump to run afterwards.
-func (c *Consumer) NotifyRoom(p *Partition) {
+// The caller must arrange for Pump to run afterwards, unless isRequested reports that the messages
+// must first return from a leader on another node.
+func (c *Consumer) NotifyRoom(p *Partition) (isRequested bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.slots == nil || c.slots[p.Number] < 0 {
-		return
+		return false
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -136,9 +137,11 @@ func (c *Consumer) NotifyRoom(p *Partition) {
 		p.mu.dispatcher.Unblock(s.member)
 	case s.remote.full:
 		p.remoteJoin(c.slots[p.Number])
+		return true
 	default:
 		s.remote.blocked = false
 	}
+	return false
 }
 
 // Resume is like NotifyRoom for all partitions, and wakes them.

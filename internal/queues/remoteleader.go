@@ -76,6 +76,9 @@ const (
 	// healthy client by several hundred milliseconds.
 	stalledHoldTime = 1000
 	maxHoldTime     = 15000
+	// unorderedHoldTime applies to a backlog without an order between its members. It only saves
+	// round trips while the consumer takes turns with other subscriptions of its session.
+	unorderedHoldTime = 100
 
 	// noRoom is a Settlement used only between nodes. It acts like Released, and also stops
 	// deliveries to the consumer until its next msgJoin.
@@ -280,7 +283,7 @@ func (p *Partition) processInboxMessage(at int, a *messageFromLeader, now int64,
 // while c has no room. After that time, the message is returned to the leader.
 func (r *remoteFlowControl) holdDeadline(c *Consumer) int64 {
 	if c.Queue.IsBacklog() && c.Queue.limits.Load().Dispatch != partition.KeyPipelined {
-		return r.blockedSince // another member may have room, and no order applies between members
+		return r.blockedSince + unorderedHoldTime
 	}
 	limit := int64(maxHoldTime)
 	if s := c.Queue.Settings(); s != nil && s.Lease > 0 {

@@ -102,3 +102,24 @@ func TestMemberHoldsOnlyWhatItProcesses(t *testing.T) {
 	}
 	hung.Quiet()
 }
+
+// The member has sessions on all nodes in turn, so the backlogs' leaders are local and remote.
+func TestSubscriptionsShareTheWindow(t *testing.T) {
+	const busy, alarms, window = 200, 5, 4
+	no := start(t, 3)
+	for i, prefix := range []string{"$share/workers/", "$share/workers/", "$share/workers/", ""} {
+		g := groupRig{no, t, fmt.Sprint("alarms", i)}
+		telemetry := fmt.Sprint("telemetry", i)
+		c := g.join(i%3, "worker", 1, 3600, window)
+		c.Subscribe(prefix+telemetry, 1)
+		g.publishNumbered(t, 0, telemetry, busy)
+		g.publishNumbered(t, 0, g.name, alarms)
+		for received, others := 0, 0; received < alarms; {
+			if c.Message().Topic == g.name {
+				received++
+			} else if others++; others == busy*3/4 {
+				t.Fatalf("%d alarms wait behind %d messages of %s", alarms-received, others, prefix+telemetry)
+			}
+		}
+	}
+}

@@ -86,6 +86,10 @@ type clientConsumers struct {
 	// order in which they will be served.
 	blocked       []blockedConsumer
 	feedScheduled bool // a worker will call feed at the end of its turn
+	// reserved is the partition for which one slot of the window is kept free, or nil; see reserve.
+	reserved *blockedConsumer
+	// hasOddSlot is set if the consumers get the larger half of the next odd number of free slots.
+	hasOddSlot bool
 
 	// lastSettledAt is the time at which the client last settled its oldest in-flight message,
 	// measured in awake time (see package clock). The client is assumed to start processing the
@@ -186,7 +190,7 @@ func (c *clientConsumers) Leave(returned []session.ReturnedMessage, reason broke
 		returned = append(returned, session.ReturnedMessage{Source: leaving})
 	}
 	c.list = slices.DeleteFunc(c.list, func(cs *consumer) bool { return cs.isUnsubscribed })
-	c.blocked = nil
+	c.blocked, c.reserved = nil, nil
 	if reason != broker.SessionOffline {
 		c.client.SetConsumers(nil)
 	}

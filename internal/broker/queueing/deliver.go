@@ -23,6 +23,7 @@ func (w *worker) Deliver(p *queues.Partition, dc *queues.Consumer, d *partition.
 	c := cs.client
 	c.Lock()
 	defer c.Unlock()
+	cs.takeReservedTurn(w, p)
 	switch {
 	case cs.awaitedSuback != 0:
 		return partition.NoRoom
@@ -217,10 +218,10 @@ const (
 func (c *consumer) serves(p *queues.Partition) bool { return c.serving == p && c.remainingQuota > 0 }
 
 // hasBlockedPartitions reports whether any partition is waiting for the client to accept more
-// messages. The caller must hold the client's mutex.
+// messages, and may need the next free slot. The caller must hold the client's mutex.
 func (c *consumer) hasBlockedPartitions() bool {
 	g := consumersOf(c.client)
-	return g != nil && len(g.blocked) > 0
+	return g != nil && (len(g.blocked) > 0 || g.reserved != nil && c.client.Session().FreeLeaseWindow() <= 1)
 }
 
 // Settled implements broker.QueueLeaseSource. It passes the client's acknowledgement or rejection
@@ -261,40 +262,6 @@ func (c *consumer) block(p *queues.Partition) partition.OfferResult {
 		g.blocked = append(g.blocked, blockedConsumer{c, p})
 	}
 	return partition.NoRoom
-}
-
-// CapacityAvailable implements broker.QueueConsumers. It schedules the blocked partitions to be
-// served at the end of the turn.
-func (c *clientConsumers) CapacityAvailable(w *broker.Worker) { c.scheduleFeed(w.Queues().(*worker)) }
-
-func (c *clientConsumers) scheduleFeed(w *worker) {
-	if len(c.blocked) > 0 && !c.feedScheduled && c.client.Connection() != nil {
-		c.feedScheduled = true
-		w.readyClients = append(w.readyClients, c)
-		w.MarkDirty()
-	}
-}
-
-// feed serves a client's blocked partitions in order, for as long as the client can accept
-// messages.
-func (w *worker) feed(g *clientConsumers) {
-	c := g.client
-	c.Lock()
-	defer c.Unlock()
-	g.feedScheduled = false
-	// The loop stops when the client cannot accept more. Delivery resumes when the client next
-	// acknowledges a message, or when its connection's outbound buffer has drained.
-	for len(g.blocked) > 0 && w.Ready(c) && c.Session().FreeWindow() > 0 {
-		b := g.blocked[0]
-		g.blocked = g.blocked[1:]
-		b.cs.serving, b.cs.remainingQuota = b.p, max(minPartitionShare, messagesPerRound/len(b.p.Queue().Partitions))
-		c.Unlock()
-		b.cs.member.NotifyRoom(b.p)
-		w.pumpNow(b.p)
-		c.Lock()
-		b.cs.serving = nil
-		b.cs.promoteWaiting(g)
-	}
 }
 
 // spaceRetryDelay is the pause before a consumer that waits for disk space gets another offer.

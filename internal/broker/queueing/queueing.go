@@ -9,6 +9,7 @@
 //	subscribe.go       SUBSCRIBE handling: creating and joining consumer groups
 //	consumer.go        consumer state across connections and sessions
 //	deliver.go         delivery and settlement
+//	turns.go           sharing a session's window among its subscriptions
 //	consumerrejoin.go  rejoining after a queue or group is deleted
 //	backlog.go         members of shared subscription groups, as consumers of their backlog
 //	memberwindow.go    the window of such a member

@@ -174,14 +174,15 @@ func (s *Session) DeliverLike(m *message.Message, o *SubOptions, payloads [][]by
 
 // Lease is like Deliver, for a message that stays stored in its source, such as a durable queue,
 // until the client acknowledges it. The message is never queued in the session: if it cannot be
-// sent immediately, the reason is NoRoom. The parameter token identifies the delivery to the
+// sent immediately, the reason is NoRoom. It does not wait for the session's queued messages, which
+// are of other subscriptions. The parameter token identifies the delivery to the
 // source. The session returns it to the caller when the client acknowledges the message, or in the
 // result of TakeShared. A QoS 0 message is not acknowledged and is complete once it has been sent.
 func (s *Session) Lease(now int64, m *message.Message, o *SubOptions, token uint64) (d Delivery) {
 	switch {
 	case m.Expires != 0 && m.Expired(now):
 		d.Reason = Expired
-	case !s.canSend():
+	case s.FreeLeaseWindow() == 0:
 		d.Reason = NoRoom
 	case m.QoS == 0 || o.QoS == 0:
 		s.sendQoS0(now, m, o, &d)

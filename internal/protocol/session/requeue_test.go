@@ -94,7 +94,7 @@ func TestLeases(t *testing.T) {
 	expired.Expires = r.now
 	want(t, "expired", r.Lease(r.now, expired, queue, 9).Reason, Expired)
 	r.Deliver(r.now, r.message("before", 1), &SubOptions{QoS: 1}, false)
-	want(t, "behind what waits", r.Lease(r.now, r.message("x", 1), queue, 9).Reason, NoRoom)
+	want(t, "ahead of other subscriptions", r.Lease(r.now, r.message("x", 1), queue, 9).Verdict, Send)
 }
 
 func TestTakeSharedOfAnEmptySession(t *testing.T) {

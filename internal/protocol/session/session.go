@@ -198,13 +198,21 @@ func (s *Session) StalledSince(hasBacklog bool) int64 {
 // FreeWindow returns how many QoS 1 and 2 messages can be sent immediately. It returns 0 if the
 // client is offline, or if earlier messages are queued or awaiting retransmission.
 func (s *Session) FreeWindow() int {
+	if s.HasQueued() {
+		return 0
+	}
+	return s.FreeLeaseWindow()
+}
+
+// FreeLeaseWindow is like FreeWindow for Lease, which does not wait for queued messages.
+func (s *Session) FreeLeaseWindow() int {
 	o := s.out
 	switch {
 	case s.state != online:
 		return 0
 	case o == nil:
 		return int(s.window)
-	case o.resend != 0 || o.queue.n > 0 || o.full(s.window, s.limits.MaxQueuedBytes):
+	case o.resend != 0 || o.full(s.window, s.limits.MaxQueuedBytes):
 		return 0
 	}
 	return max(0, int(s.window)-int(o.used))
