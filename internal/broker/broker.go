@@ -63,6 +63,9 @@ type Limits struct {
 	// AckTimeout applies to a client with a full in-flight window and queued messages. The client
 	// is disconnected if it sends no acknowledgement for this long; 0 means no timeout.
 	AckTimeout time.Duration
+	// GroupAckTimeout limits how long one message of a backlog may be a client's oldest one in
+	// flight; 0 means no timeout. AckTimeout limits that too.
+	GroupAckTimeout time.Duration
 	// WillGrace is how long a will is postponed if the broker caused the disconnect.
 	WillGrace time.Duration
 	// DisconnectOnDenial closes a connection whose publish or subscription is not authorized.

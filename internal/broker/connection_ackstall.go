@@ -1,11 +1,14 @@
 package broker
 
 import (
+	"cmp"
 	"fmt"
+	"math"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/broker/insight"
 
+	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
@@ -26,6 +29,10 @@ const (
 type ackStall struct {
 	since int64 // start time reported by the session; a new value means a new stall
 	first int64 // when the stall was first seen, in milliseconds of awake time (see Broker.awake)
+
+	// held is the client's oldest message of a backlog, and heldSince is like first.
+	held      session.LeaseID
+	heldSince int64
 }
 
 // checkAckStall checks whether the client has stopped sending acknowledgements. It reports a long
@@ -37,15 +44,23 @@ func (c *Connection) checkAckStall(w *Worker) bool {
 		return false
 	}
 	client.mu.Lock()
-	since := client.sess.StalledSince(client.Consumers() != nil && client.Consumers().HoldsBacklogMessages())
+	since := client.sess.StalledSince()
 	inflight, waiting := client.sess.Outgoing()
+	var held session.LeaseID
+	var group string
+	if g := client.Consumers(); g != nil {
+		held, group = g.OldestBacklogMessage()
+	}
 	client.mu.Unlock()
+	if held.Token != 0 && c.checkHeldMessage(w, held, group) {
+		return true
+	}
 	if since == 0 {
 		return false
 	}
 	x, now := &c.ensureRare().acks, w.turn.Awake()
 	if x.since != since {
-		*x = ackStall{since, now}
+		x.since, x.first = since, now
 	}
 	quiet, limit := milliseconds(now-x.first), c.b.limits.Load().AckTimeout
 	ends := limit > 0 && quiet >= limit
@@ -60,19 +75,50 @@ func (c *Connection) checkAckStall(w *Worker) bool {
 	return ends
 }
 
+// memberAckTimeout returns the timeout for one message of a backlog, or 0, and its setting.
+func (l *Limits) memberAckTimeout() (limit time.Duration, setting string) {
+	if l.AckTimeout > 0 && (l.GroupAckTimeout == 0 || l.AckTimeout < l.GroupAckTimeout) {
+		return l.AckTimeout, "limits.ack_timeout"
+	}
+	return l.GroupAckTimeout, "limits.group_ack_timeout"
+}
+
+// checkHeldMessage is like checkAckStall for the client's oldest message of a backlog, which other
+// members of the group could process.
+func (c *Connection) checkHeldMessage(w *Worker, held session.LeaseID, group string) bool {
+	x, now := &c.ensureRare().acks, w.turn.Awake()
+	if x.held != held {
+		x.held, x.heldSince = held, now
+	}
+	age := milliseconds(now - x.heldSince)
+	limit, setting := c.b.limits.Load().memberAckTimeout()
+	ends := limit > 0 && age >= limit
+	if ends || age >= max(ackStallWarnAfter, limit/2) {
+		why := fmt.Sprintf("it holds a message of %s", c.client.tenant().LocalFilter(group))
+		c.recordRefusal(w, insight.NotAcknowledged, c.client.id(), mqtt.ReceiveMaximumExceeded, false, "detail", why)
+	}
+	if ends {
+		reason := nameSetting("the client did not acknowledge a message of its shared subscription in time", setting, limit)
+		c.whenPublisherStopped(w, func(w *Worker) { c.closeWithReason(w, mqtt.QuotaExceeded, reason, "") })
+	}
+	return ends
+}
+
+// checksPerAckTimeout is how often a connection is checked within an acknowledgement timeout. A
+// stall is seen, and ended, up to one check late.
+const checksPerAckTimeout = 4
+
 // nextCheckDelay returns the milliseconds until the connection's timer should fire, for either the
 // keep alive or the acknowledgement stall check. keepAliveLeft is the time until the keep alive
 // timeout in milliseconds, or 0 if there is none.
 func (c *Connection) nextCheckDelay(keepAliveLeft int64) int64 {
-	if keepAliveLeft > 0 && c.client.sess.Load() == 0 {
-		return keepAliveLeft
+	delay := keepAliveLeft
+	if keepAliveLeft == 0 || c.client.sess.Load() > 0 {
+		delay = min(cmp.Or(delay, math.MaxInt64), ackStallCheckInterval.Milliseconds())
 	}
-	look := ackStallCheckInterval
-	if limit := c.b.limits.Load().AckTimeout; limit > 0 {
-		look = min(look, limit)
+	// Messages can arrive at any time before the next check.
+	if limit, _ := c.b.limits.Load().memberAckTimeout(); limit > 0 {
+		delay = min(delay, max(1, limit.Milliseconds()/checksPerAckTimeout))
 	}
-	if keepAliveLeft == 0 {
-		return look.Milliseconds()
-	}
-	return min(keepAliveLeft, look.Milliseconds())
+	return delay
 }

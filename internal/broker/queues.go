@@ -99,9 +99,9 @@ type QueueConsumers interface {
 	// Member returns the consumer that Queues.AddMember has made for s, or nil. The caller must
 	// hold the client's mutex.
 	Member(s *session.Subscription) QueueLeaseSource
-	// HoldsBacklogMessages reports whether the client has messages of a backlog in flight. The
-	// caller must hold the client's mutex.
-	HoldsBacklogMessages() bool
+	// OldestBacklogMessage returns the client's oldest message of a backlog that is in flight, and
+	// the name of its group. The caller must hold the client's mutex.
+	OldestBacklogMessage() (lease session.LeaseID, group string)
 	// Detach records why the client's connection ended. The caller must hold the client's mutex.
 	Detach(end session.DisconnectCause)
 	// Leave removes the client's consumers from their consumer groups. For SessionOffline, that

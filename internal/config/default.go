@@ -40,6 +40,7 @@ func Default() *Config {
 			MaxBurstMessages:     100_000,
 			MaxQueuedBytes:       16 * MiB,
 			MaxGroupBacklogs:     10_000,
+			GroupAckTimeout:      30 * time.Minute,
 			GroupBacklogExpiry:   5 * time.Minute,
 			MaxGroupBacklogBytes: 256 * MiB,
 			QueueOverflow:        DropOldest,

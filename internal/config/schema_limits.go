@@ -72,6 +72,12 @@ type Limits struct {
 	// of this setting, an alarm is raised after five minutes.
 	AckTimeout time.Duration `yaml:"ack_timeout" min:"0" max:"168h" reload:"yes"`
 
+	// Maximum time that a member of a shared subscription group may take for one message of the
+	// group's backlog, however empty its window is. It starts when the member has acknowledged its
+	// earlier messages. The member is then disconnected, and its messages go to other members. A
+	// shorter ack_timeout applies too. 0: no timeout.
+	GroupAckTimeout time.Duration `yaml:"group_ack_timeout" min:"0" max:"168h" reload:"yes"`
+
 	// Maximum number of QoS 1 and 2 messages queued for one offline or slow client. See
 	// queue_overflow. 0: no messages are queued.
 	MaxQueuedMessages int `yaml:"max_queued_messages" min:"0" max:"100000000" reload:"yes"`

@@ -60,6 +60,7 @@ func brokerLimits(cfg *config.Config) broker.Limits {
 		MaxClientID:        l.MaxClientID,
 		MaxTopicLevels:     l.MaxTopicLevels,
 		MaxOutboundBuffer:  int(l.MaxOutboundBuffer),
+		GroupAckTimeout:    l.GroupAckTimeout,
 		AckTimeout:         l.AckTimeout,
 		WillGrace:          cfg.MQTT.WillGracePeriod,
 		DisconnectOnDenial: cfg.Access.Authorization.OnDenial == "disconnect",

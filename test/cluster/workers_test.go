@@ -123,3 +123,17 @@ func TestSubscriptionsShareTheWindow(t *testing.T) {
 		}
 	}
 }
+
+func TestHungMemberIsDisconnected(t *testing.T) {
+	for _, setting := range []string{"limits.group_ack_timeout=1s", "limits.ack_timeout=1s"} {
+		g := groupRig{standalone(t, setting), t, "jobs"}
+		hung := wire.Dial(t, wire.TCP, g.addr(0), wire.V5, "hung")
+		hung.Join(wire.Connect{ClientID: "hung", KeepAlive: 3600, Props: []wire.Prop{wire.Num(wire.SessionExpiry, 3600)}})
+		hung.Subscribe(g.filter(), 1)
+		g.publishNumbered(t, 0, g.name, 2)
+		hung.Expect(wire.PUBLISH)
+		hung.Acknowledge(hung.Expect(wire.PUBLISH))
+		g.join(0, "healthy", 1, 3600, 10).Deliver(g.name, "0")
+		hung.Refused(byte(mqtt.QuotaExceeded))
+	}
+}

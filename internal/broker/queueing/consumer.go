@@ -134,9 +134,16 @@ func (c *clientConsumers) contains(cs *consumer) bool {
 	return c != nil && !cs.isUnsubscribed && slices.Contains(c.list, cs)
 }
 
-// HoldsBacklogMessages implements broker.QueueConsumers.
-func (c *clientConsumers) HoldsBacklogMessages() bool {
-	return slices.ContainsFunc(c.list, func(cs *consumer) bool { return cs.isMember() && cs.leased > 0 })
+// OldestBacklogMessage implements broker.QueueConsumers.
+func (c *clientConsumers) OldestBacklogMessage() (lease session.LeaseID, group string) {
+	lease = c.client.Session().FindOldestLease(func(source any) bool {
+		cs, ok := source.(*consumer)
+		return ok && cs.isMember()
+	})
+	if cs, ok := lease.Source.(*consumer); ok {
+		group = cs.member.Queue.Name
+	}
+	return lease, group
 }
 
 // Restore implements broker.Queues. Delivery starts when the client reconnects.

@@ -95,6 +95,25 @@ func (o *outboundWindow) oldestLease() uint16 {
 	return o.leaseScanFrom
 }
 
+// A LeaseID identifies a leased message that is in flight. The zero value means none.
+type LeaseID struct {
+	Source any
+	Token  uint64
+}
+
+// FindOldestLease returns the oldest active lease whose source is accepted.
+func (s *Session) FindOldestLease(accept func(source any) bool) LeaseID {
+	if s.out == nil {
+		return LeaseID{}
+	}
+	for id := s.out.oldestLease(); id != 0; id = s.out.slots[id-1].next {
+		if sl := &s.out.slots[id-1]; sl.lease() != 0 && accept(sl.more.source()) {
+			return LeaseID{sl.more.source(), sl.token}
+		}
+	}
+	return LeaseID{}
+}
+
 // lease returns the message's lease token, or 0 if the message is not leased or the lease has
 // expired.
 func (sl *inflightSlot) lease() uint64 {

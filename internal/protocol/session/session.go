@@ -187,9 +187,9 @@ func (s *Session) UnacknowledgedSince() int64 {
 }
 
 // StalledSince returns UnacknowledgedSince if the client is connected, its window is full and
-// messages are queued, here or, if hasBacklog is set, elsewhere. Otherwise it returns 0.
-func (s *Session) StalledSince(hasBacklog bool) int64 {
-	if o := s.out; s.state != online || o == nil || o.queue.n == 0 && !hasBacklog || !o.full(s.window, s.limits.MaxQueuedBytes) {
+// messages are queued. Otherwise it returns 0.
+func (s *Session) StalledSince() int64 {
+	if o := s.out; s.state != online || o == nil || o.queue.n == 0 || !o.full(s.window, s.limits.MaxQueuedBytes) {
 		return 0
 	}
 	return s.UnacknowledgedSince()
