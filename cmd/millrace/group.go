@@ -7,6 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/node/admin"
 )
 
@@ -15,7 +16,7 @@ const sharedGroupsPath = "/api/v1/shared-groups"
 func groupCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "group",
-		Short: "Show and purge the backlogs of shared subscriptions",
+		Short: "Show, purge and redrive the backlogs of shared subscriptions",
 		Long: `Manage the backlogs of shared subscription groups. A group has one if a persistent session has
 subscribed to it with QoS 1 or 2. See docs/messaging/shared-subscriptions.md.
 
@@ -24,7 +25,7 @@ For the consumer groups of a durable queue, see "millrace queue".`,
 		Args:    argRange(0, 0),
 		RunE:    func(c *cobra.Command, _ []string) error { return c.Help() },
 	}
-	c.AddCommand(groupListCommand(), groupPurgeCommand())
+	c.AddCommand(groupListCommand(), groupPurgeCommand(), groupRedriveCommand())
 	return c
 }
 
@@ -61,9 +62,28 @@ func groupPurgeCommand() *cobra.Command {
 			return err
 		}
 		var p admin.Purged
-		if err := q.call(q.ctx, http.MethodPost, sharedGroupsPath+"/purge", admin.PurgeSharedGroup{Name: args[0]}, &p); err != nil {
+		if err := q.call(q.ctx, http.MethodPost, sharedGroupsPath+"/purge", admin.SharedGroupName{Name: args[0]}, &p); err != nil {
 			return err
 		}
 		return q.printResult(p, "purged %s from %s", pluralize(p.Dropped, "message"), args[0])
+	})
+}
+
+func groupRedriveCommand() *cobra.Command {
+	var q adminCommand
+	return q.bind(&cobra.Command{
+		Use: "redrive GROUP", Short: "Move a group's dead letters back to its backlog", Args: argRange(1, 1),
+		Long: `Move up to 10,000 dead letters of a group back to its backlog, oldest first. A message becomes a
+dead letter if workers keep losing their connections while they process it.
+
+The dead letters of $share/GROUP/FILTER are the backlog of $share/GROUP$dlq/FILTER. To read and
+remove them, subscribe to that filter with QoS 1.`,
+		Example: "  millrace group redrive '$share/workers/jobs'",
+	}, func(args []string) error {
+		var r admin.Redriven
+		if err := q.call(q.ctx, http.MethodPost, sharedGroupsPath+"/redrive", admin.SharedGroupName{Name: args[0]}, &r); err != nil {
+			return err
+		}
+		return q.printResult(r, "moved %s back to %s; %s left", pluralize(r.Moved, "message"), catalog.SourceOf(args[0]), pluralize(r.Left, "dead letter"))
 	})
 }

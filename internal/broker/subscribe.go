@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"slices"
 
+	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/history"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
@@ -294,7 +295,7 @@ func (c *Connection) checkFilter(filter string) (group, rest string, err error) 
 // addRoute adds a subscription to the router and announces it to the peers. The caller must hold
 // the client's mutex, which keeps the router and the session consistent.
 func (b *Broker) addRoute(s *subscription) {
-	if leaseSourceOf(s) != nil {
+	if b.isUnrouted(s) {
 		b.countQueueSubscription(s, 1)
 		return
 	}
@@ -333,7 +334,7 @@ func (b *Broker) updatePeerInterest(s *subscription, delta int) {
 // removeRoute removes a subscription from the router and announces the removal to the peers. The
 // caller must hold the client's mutex.
 func (b *Broker) removeRoute(s *subscription) {
-	if leaseSourceOf(s) != nil {
+	if b.isUnrouted(s) {
 		b.countQueueSubscription(s, -1)
 		return
 	}
@@ -353,6 +354,12 @@ func (b *Broker) removeRoute(s *subscription) {
 		b.Tenants.countSubscription(s, -1)
 		b.updatePeerInterest(s, -1)
 	}
+}
+
+// isUnrouted reports whether s receives only stored messages: those of a queue, or the dead letters
+// of a shared subscription group.
+func (b *Broker) isUnrouted(s *subscription) bool {
+	return leaseSourceOf(s) != nil || s.Shared() && b.queues != nil && catalog.IsDeadLetterBacklog(s.Filter)
 }
 
 // leaseSourceOf returns the consumer of a queue subscription, or nil for an ordinary subscription.

@@ -78,8 +78,9 @@ func (qs *Set) MatchBacklogs(name []byte, into *topic.Matches[Queue], dst []*Que
 func (qs *Set) routeBacklogs(old, now map[string]*Queue) {
 	for name, q := range now {
 		if q.IsBacklog() && old[name] != q {
-			_, filter, _, _ := topic.ParseShared(name)
-			qs.backlogs.router.Subscribe(filter, q)
+			if _, filter, _, _ := topic.ParseShared(name); !holdsDeadLetters(name) {
+				qs.backlogs.router.Subscribe(filter, q)
+			}
 			qs.backlogs.byID.Store(q.ID, q)
 			qs.hasBacklogs.Store(true)
 		}
@@ -151,21 +152,24 @@ const joinTimeout = 8 * time.Second
 
 // commitJoin commits the change, and returns the backlog once it is open on this node.
 func (qs *Set) commitJoin(ctx context.Context, c *catalog.JoinBacklog) (*Queue, error) {
-	c.Unreachable = qs.o.Replicas.UnreachableNodes()
 	for attempt := 1; ; attempt++ {
-		q, err := qs.await(ctx, func(done func(*Queue, error)) {
-			qs.o.Replicas.Propose(&catalog.Change{JoinBacklog: c}, func(id, _ uint64, err error) {
-				if err != nil {
-					done(nil, err)
-					return
-				}
-				qs.whenOpen(c.Name, id, done)
-			})
-		})
+		q, err := qs.await(ctx, func(done func(*Queue, error)) { qs.proposeJoin(c, done) })
 		if !errors.Is(err, replog.ErrUnknown) || attempt == maxAttempts {
 			return q, err
 		}
 	}
+}
+
+// proposeJoin is like commitJoin, but makes one attempt, and calls done on any goroutine.
+func (qs *Set) proposeJoin(c *catalog.JoinBacklog, done func(*Queue, error)) {
+	c.Unreachable = qs.o.Replicas.UnreachableNodes()
+	qs.o.Replicas.Propose(&catalog.Change{JoinBacklog: c}, func(id, _ uint64, err error) {
+		if err != nil {
+			done(nil, err)
+			return
+		}
+		qs.whenOpen(c.Name, id, done)
+	})
 }
 
 // noteAbandoned has endBacklogs review a backlog whose last subscriber on this node has left.
@@ -246,7 +250,7 @@ func (qs *Set) reviewBacklogs(ctx context.Context, names []string) {
 		if change := qs.planBacklogChange(table.FindQueue(name), counts[i], expiry); change != nil {
 			// After a failure, the backlog is in use again or the next review repeats the change.
 			changing.Go(func() { _ = qs.o.Replicas.ChangeAndAwait(ctx, change) })
-		} else if q := qs.find(name); q != nil && counts[i] > 0 {
+		} else if q := qs.find(name); q != nil && counts[i] > 0 && !holdsDeadLetters(name) {
 			q.Partitions[0].dropUnwanted(counts[i], expiry)
 		}
 	}
@@ -259,8 +263,9 @@ func (qs *Set) planBacklogChange(r *catalog.QueueRecord, subscribers int, expiry
 	switch {
 	case subscribers > 0 && r.AbandonedAt != 0: // one has joined while the catalog was unavailable
 		return &catalog.Change{JoinBacklog: &catalog.JoinBacklog{Name: r.Name}}
-	case subscribers > 0:
+	case subscribers > 0 || holdsDeadLetters(r.Name) && !qs.isSpentDeadLetterQueue(r.Name):
 		return nil
+	case holdsDeadLetters(r.Name):
 	case expiry == 0:
 	case r.AbandonedAt == 0:
 		end.AbandonedAt = now
@@ -268,6 +273,13 @@ func (qs *Set) planBacklogChange(r *catalog.QueueRecord, subscribers int, expiry
 		return nil
 	}
 	return &catalog.Change{EndBacklog: end}
+}
+
+// isSpentDeadLetterQueue reports whether this node leads the named backlog, and knows that it has
+// no dead letters and will get none.
+func (qs *Set) isSpentDeadLetterQueue(name string) bool {
+	q := qs.find(name)
+	return qs.o.Replicas.Table().FindQueue(catalog.SourceOf(name)) == nil && q != nil && q.Partitions[0].Leads() && q.Partitions[0].LocalStatus().Depth == 0
 }
 
 // DeleteBacklog deletes the backlog q without waiting for its expiry. The error is
@@ -443,6 +455,15 @@ func (q *Queue) AppendBacklogMessage(dst []byte, m *message.Message) (partition.
 		stored.Key = partition.KeyOf(m.Topic)
 	}
 	return stored, dst
+}
+
+// cutBacklogHeader splits stored properties into the fields that AppendBacklogMessage has added,
+// and the message's own.
+func cutBacklogHeader(props []byte) (header, rest []byte) {
+	d := wire.Decoder{Rest: props}
+	d.Take(1 + 8)
+	d.Bytes()
+	return props[:len(props)-len(d.Rest)], d.Rest
 }
 
 // ReadBacklogMessage reverses AppendBacklogMessage. m borrows the bytes of stored. It keeps its

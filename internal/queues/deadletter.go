@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -131,13 +132,17 @@ func newDeadLetter(p *Partition, l *partition.DeadLetter) *deadLetter {
 			props = props.Append(PropCause, l.Last.Cause)
 		}
 	}
-	props = props.Append(PropQueue, p.queue.Name)
+	name, header, m := p.queue.Name, []byte(nil), l.Message
+	if p.queue.IsBacklog() {
+		name = catalog.TenantOfBacklog(name).LocalFilter(name)
+		header, m.Props = cutBacklogHeader(m.Props)
+	}
+	props = props.Append(PropQueue, name)
 	props = props.Append(PropPartition, strconv.Itoa(p.Number))
 	props = props.Append(PropOffset, strconv.FormatUint(l.Offset, 10))
 	props = props.Append(PropGroup, message.EscapeText(l.Group))
-	m := l.Message
 	m.Topic = append([]byte(nil), m.Topic...)
-	m.Props = append(p.appendArrival(appendExpiry(props, &m), l), m.Props...)
+	m.Props = slices.Concat(header, p.appendArrival(appendExpiry(props, &m), l), m.Props)
 	m.Payload = append([]byte(nil), m.Payload...)
 	m.Expires, m.NotBefore = 0, 0
 	// The deduplication ID ensures that retries store the dead letter only once.
@@ -185,8 +190,8 @@ func (p *Partition) DeadLetterAcknowledged(ctx context.Context, group string, k 
 // the result to the source partition.
 func (qs *Set) storeDeadLetter(l *deadLetter) {
 	p := l.p
-	name := p.queue.Name + catalog.DeadLetterSuffix
-	q := qs.Find([]byte(name))
+	name := catalog.DeadLetterQueueOf(p.queue.Name)
+	q := qs.find(name)
 	p.mu.Lock()
 	creating := p.mu.awaitingQueue != nil
 	if creating || q == nil {
@@ -197,6 +202,8 @@ func (qs *Set) storeDeadLetter(l *deadLetter) {
 	case creating: // l must not overtake the dead letters that wait for the queue
 	case q != nil:
 		l.storeIn(q)
+	case p.queue.IsBacklog():
+		qs.proposeJoin(&catalog.JoinBacklog{Name: name, Create: true}, p.storeAwaitingLetters)
 	default:
 		qs.createOnFirstUse(name, AutoCreator{}, p.storeAwaitingLetters)
 	}

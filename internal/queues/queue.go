@@ -54,7 +54,7 @@ func (q *Queue) storeSettings(s *catalog.QueueSettings, maxCommand int) {
 	q.key.Store(&key)
 	limits := partitionSettings(s, q.Name)
 	limit := int64(maxCommand) - commandOverhead
-	if catalog.IsDeadLetterQueue(q.Name) {
+	if holdsDeadLetters(q.Name) {
 		limit += deadLetterOverhead
 	}
 	limits.MaxMessageSize = min(limits.MaxMessageSize, max(limit, 1))

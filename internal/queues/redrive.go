@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"slices"
 	"strconv"
-	"strings"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
@@ -77,14 +76,14 @@ const redrivePollInterval = 50 * time.Millisecond
 // failure or crash between the two steps leaves it in both, and the next Redrive stores it again. A
 // deduplication ID suppresses that duplicate within the dedup_window of the source queue.
 func (qs *Set) Redrive(ctx context.Context, name string, o RedriveRequest) (r RedriveResult, err error) {
-	if !catalog.IsDeadLetterQueue(name) {
+	if !holdsDeadLetters(name) {
 		return r, ErrNotDeadLetterQueue
 	}
-	from := qs.Find([]byte(name))
+	from := qs.find(name)
 	if from == nil {
 		return r, catalog.ErrNotFound
 	}
-	to := qs.Find([]byte(strings.TrimSuffix(name, catalog.DeadLetterSuffix)))
+	to := qs.find(catalog.SourceOf(name))
 	if to == nil {
 		return r, ErrNoSource
 	}
@@ -321,7 +320,13 @@ func (p *pendingRedrive) wait(ctx context.Context) (stored []uint64, err error) 
 func (p *Partition) originalMessage(k *StoredMessage) (m partition.Message, group string) {
 	m = k.Message
 	var expires int64
-	m.Props, group, expires = cutDeadLetterProperties(m.Props)
+	if p.queue.IsBacklog() {
+		header, props := cutBacklogHeader(m.Props)
+		props, _, expires = cutDeadLetterProperties(props) // it has only one group
+		m.Props = slices.Concat(header, props)
+	} else {
+		m.Props, group, expires = cutDeadLetterProperties(m.Props)
+	}
 	if expires != 0 {
 		m.Expires = expires
 	}

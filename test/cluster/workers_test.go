@@ -3,6 +3,7 @@ package cluster
 import (
 	"fmt"
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/millrace-mq/millrace/mqtt"
@@ -136,4 +137,38 @@ func TestHungMemberIsDisconnected(t *testing.T) {
 		g.join(0, "healthy", 1, 3600, 10).Deliver(g.name, "0")
 		hung.Refused(byte(mqtt.QuotaExceeded))
 	}
+}
+
+func TestPoisonMessageBecomesADeadLetter(t *testing.T) {
+	const deliveries = 2
+	g := groupRig{start(t, 3, fmt.Sprint("queues.defaults.max_deliveries=", deliveries)), t, "jobs"}
+	const deadLetters = "$share/workers$dlq/jobs/#"
+	crash := func() {
+		for node := range deliveries {
+			c := g.join(node, fmt.Sprint("pod", node), 1, 3600, 10)
+			if p := c.Expect(wire.PUBLISH); string(p.Payload) != "poison" || len(p.Props) != 1 {
+				t.Fatalf("the worker receives %v", p)
+			}
+			c.Close()
+			g.awaitOutput(t, node, "group list workers/ -o json", `"connected":0`)
+		}
+		g.awaitOutput(t, 2, "group list $dlq -o json", `"depth":1,`)
+	}
+	g.join(0, "founder", 1, 3600, 1).Leave()
+	publisher := g.joinClean(1, "publisher")
+	publisher.Publish(wire.Publish{Topic: "jobs/a", Payload: "poison", QoS: 1, Props: []wire.Prop{wire.User("order", "17")}})
+	crash()
+	g.awaitOutput(t, 0, "status", "dead_letters", g.filter())
+	g.mustRun(t, 1, true, "group redrive "+g.filter(), "moved 1 message")
+	crash()
+
+	operator := g.joinClean(2, "operator")
+	operator.Subscribe(deadLetters, 1)
+	if p := operator.Deliver("jobs/a", "poison"); !strings.Contains(p.String(), "max_deliveries") {
+		t.Errorf("the dead letter is %v", p)
+	}
+	worker := g.join(0, "successor", 1, 3600, 10)
+	publisher.Publish(wire.Publish{Topic: "jobs/a", Payload: "good", QoS: 1})
+	worker.Deliver("jobs/a", "good")
+	operator.Quiet()
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/protocol/drop"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 	"github.com/millrace-mq/millrace/internal/queues"
 	"github.com/millrace-mq/millrace/internal/store/partition"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
@@ -31,6 +32,7 @@ func (q *Queues) AddMember(c *broker.Client, s *session.Subscription, isRestored
 	cs := &consumer{all: q, client: c, sub: s, presentSince: q.o.Clock.Now()}
 	cs.source = &session.RareSubOptions{Source: cs}
 	cs.member = q.set.NewMember(s.Filter, cs)
+	_, cs.member.Name = tenant.Split(c.ID())
 	cs.add()
 	if isRestored {
 		cs.member.Subscribe()

@@ -185,7 +185,7 @@ func (c *clientConsumers) Leave(returned []session.ReturnedMessage, reason broke
 		t := &returned[i]
 		if cs, ok := t.Source.(*consumer); ok && t.Token != 0 {
 			cs.leased--
-			t.Oldest = t.Oldest && c.lost && !cs.isMember() // a backlog counts no failures
+			t.Oldest = t.Oldest && c.lost && (!cs.isMember() || t.QoS == 1)
 		}
 	}
 	for _, cs := range c.list {

@@ -40,7 +40,8 @@ func (w *memberWindow) size(initial, limit int) int {
 // chooseMemberWindow returns the window of a member. The caller must hold the client's mutex.
 func (c *consumer) chooseMemberWindow() int {
 	s := c.client.Session()
-	if s.HasReceiveMaximum() && s.Window() != int(s.Limits().MaxInflight) { // libraries often send 65,535
+	// Many libraries send a Receive Maximum of 65,535, which says nothing about the program.
+	if s.HasReceiveMaximum() && s.Window() != int(s.Limits().MaxInflight) {
 		return s.Window()
 	}
 	return c.window.size(max(initialMemberWindow, c.all.set.Policy().Defaults.Prefetch), s.Window())

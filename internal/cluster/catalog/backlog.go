@@ -27,12 +27,42 @@ var ErrTooManyBacklogs = errors.New("queue: the maximum number of shared subscri
 // IsBacklog reports whether a queue's name is that of a backlog.
 func IsBacklog(name string) bool { return strings.HasPrefix(name, message.SharePrefix) }
 
+// deadLetterGroupSuffix is appended to a group's name to form that of the group whose backlog is
+// its dead-letter queue. Unlike DeadLetterSuffix, it is unlikely to end the name of an ordinary
+// group.
+const deadLetterGroupSuffix = "$dlq"
+
+// IsDeadLetterBacklog reports whether a name is that of the backlog that holds another one's dead
+// letters. Such a backlog receives nothing from publishers.
+func IsDeadLetterBacklog(name string) bool {
+	group, _, _, _ := topic.ParseShared(name)
+	return strings.HasSuffix(group, deadLetterGroupSuffix)
+}
+
+// DeadLetterQueueOf returns the name of the dead-letter queue of a queue or backlog.
+func DeadLetterQueueOf(name string) string {
+	if group, filter, _, _ := topic.ParseShared(name); group != "" {
+		return message.SharePrefix + group + deadLetterGroupSuffix + "/" + filter
+	}
+	return name + DeadLetterSuffix
+}
+
+// SourceOf reverses DeadLetterQueueOf. It returns other names unchanged.
+func SourceOf(name string) string {
+	if group, filter, _, _ := topic.ParseShared(name); group != "" {
+		return message.SharePrefix + strings.TrimSuffix(group, deadLetterGroupSuffix) + "/" + filter
+	}
+	return strings.TrimSuffix(name, DeadLetterSuffix)
+}
+
 // BacklogPolicy holds the cluster settings that apply to backlogs. A limit of 0 means none.
 type BacklogPolicy struct {
 	MaxBacklogs int         `json:"max_backlogs,omitempty"`
 	MaxMessages int         `json:"max_messages,omitempty"`
 	MaxBytes    config.Size `json:"max_bytes,omitempty"`
 	Strategy    string      `json:"strategy,omitempty"` // a value of mqtt.shared_strategy
+	// MaxDeliveries is queues.defaults.max_deliveries.
+	MaxDeliveries int `json:"max_deliveries,omitempty"`
 	// Expiry is how long a backlog outlives its last subscriber. With 0, it ends at once.
 	Expiry time.Duration `json:"expiry,omitempty"`
 }
@@ -41,7 +71,7 @@ type BacklogPolicy struct {
 func BacklogPolicyOf(cfg *config.Config) BacklogPolicy {
 	return BacklogPolicy{
 		MaxBacklogs: cfg.Limits.MaxGroupBacklogs, MaxMessages: cfg.Limits.MaxGroupBacklogMessages, MaxBytes: cfg.Limits.MaxGroupBacklogBytes,
-		Strategy: string(cfg.MQTT.SharedStrategy), Expiry: cfg.Limits.GroupBacklogExpiry,
+		Strategy: string(cfg.MQTT.SharedStrategy), Expiry: cfg.Limits.GroupBacklogExpiry, MaxDeliveries: cfg.Queues.Defaults.MaxDeliveries,
 	}
 }
 
@@ -49,7 +79,7 @@ func BacklogPolicyOf(cfg *config.Config) BacklogPolicy {
 func (p *BacklogPolicy) settingsOf(maxBytes config.Size) QueueSettings {
 	s := QueueSettings{config.Queue{
 		Partitions: 1, Retention: "work", Overflow: "drop_oldest", ReplicaSync: "quorum", Dispatch: p.Strategy,
-		MaxDepth: p.MaxMessages, MaxBytes: p.MaxBytes,
+		MaxDepth: p.MaxMessages, MaxBytes: p.MaxBytes, MaxDeliveries: p.MaxDeliveries,
 	}}
 	if maxBytes > 0 && (s.MaxBytes == 0 || maxBytes < s.MaxBytes) {
 		s.MaxBytes = maxBytes
@@ -106,8 +136,9 @@ func TenantOfBacklog(name string) tenant.ID {
 
 func (t *Table) joinBacklog(c *JoinBacklog) (uint64, error) {
 	i, exists := t.find(c.Name)
+	source := t.FindQueue(SourceOf(c.Name))
 	switch {
-	case !IsBacklog(c.Name) || len(c.Name) > MaxBacklogName:
+	case !IsBacklog(c.Name) || len(SourceOf(c.Name)) > MaxBacklogName:
 		return 0, ErrName
 	case exists:
 		r := *t.Queues[i] // copy the record, because readers may hold the old one
@@ -116,6 +147,9 @@ func (t *Table) joinBacklog(c *JoinBacklog) (uint64, error) {
 		return r.ID, nil
 	case !c.Create:
 		return 0, ErrNotFound
+	case source != nil && !IsDeadLetterBacklog(source.Name):
+		// A dead-letter queue is never refused, and counts for the creator of its source.
+		c = &JoinBacklog{Name: c.Name, MaxBytes: source.ByteQuota, Creator: source.Creator, Unreachable: c.Unreachable}
 	case !t.hasRoomForBacklog(c):
 		return 0, ErrTooManyBacklogs
 	}

@@ -272,8 +272,12 @@ func (a *api) redrive(ctx context.Context, in *struct {
 	if what.Limit < 1 || what.Limit > redriveLimit {
 		return out, Invalid("invalid limit %d: must be between 1 and %d", what.Limit, redriveLimit)
 	}
+	return a.redriveQueue(ctx, q, what)
+}
+
+func (a *api) redriveQueue(ctx context.Context, q *queues.Queue, what queues.RedriveRequest) (Redriven, error) {
 	done, err := a.Queues.Redrive(ctx, q.Name, what)
-	out = Redriven(done)
+	out := Redriven(done)
 	callerFromContext(ctx).addAuditField("messages", done.Moved)
 	if err != nil {
 		f := a.toFailure(ctx, err)

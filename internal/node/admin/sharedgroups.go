@@ -5,12 +5,13 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/queues"
 )
 
 // SharedGroup describes a shared subscription group that has a backlog.
 type SharedGroup struct {
-	Name        string `json:"name" doc:"The subscription's filter, $share/GROUP/FILTER. That of a tenant has global names."`
+	Name        string `json:"name" doc:"The subscription's filter, $share/GROUP/FILTER. That of a tenant has global names. $share/GROUP$dlq/FILTER holds the group's dead letters."`
 	Members     int    `json:"members" doc:"Sessions that have the subscription, connected or not."`
 	Connected   int    `json:"connected" doc:"Members that are connected."`
 	Depth       uint64 `json:"depth" doc:"Messages in the backlog, including those in flight."`
@@ -24,8 +25,8 @@ type SharedGroup struct {
 	Leaderless  bool   `json:"leaderless,omitempty" doc:"Whether the backlog has no leader. The other fields may then be outdated."`
 }
 
-// PurgeSharedGroup is the request to delete the messages in a group's backlog.
-type PurgeSharedGroup struct {
+// SharedGroupName selects a group.
+type SharedGroupName struct {
 	Name string `json:"name" doc:"The subscription's filter, $share/GROUP/FILTER."`
 }
 
@@ -33,6 +34,7 @@ func (a *api) registerSharedGroupEndpoints() {
 	const g = prefix + "shared-groups"
 	registerJSON(a, endpoint{request: "GET " + g, role: Viewer, summary: "List the shared subscription groups that have a backlog"}, a.listSharedGroups)
 	registerJSON(a, endpoint{request: "POST " + g + "/purge", role: Operator, summary: "Purge the backlog of a shared subscription group"}, a.purgeSharedGroup)
+	registerJSON(a, endpoint{request: "POST " + g + "/redrive", role: Operator, summary: "Move up to 10,000 dead letters of a shared subscription group back to its backlog"}, a.redriveSharedGroup)
 }
 
 func (a *api) listSharedGroups(_ context.Context, in *struct {
@@ -65,11 +67,24 @@ func (a *api) listSharedGroups(_ context.Context, in *struct {
 	return page, nil
 }
 
-func (a *api) purgeSharedGroup(ctx context.Context, in *struct{ Body PurgeSharedGroup }) (Purged, error) {
+func (a *api) purgeSharedGroup(ctx context.Context, in *struct{ Body SharedGroupName }) (Purged, error) {
 	q := a.Queues.FindBacklog(in.Body.Name)
 	if q == nil {
 		return Purged{}, NotFound("no shared subscription group %s has a backlog; to list the groups, run `millrace group list`", in.Body.Name)
 	}
 	callerFromContext(ctx).addAuditField("group", q.Name)
 	return purgeQueue(ctx, q)
+}
+
+func (a *api) redriveSharedGroup(ctx context.Context, in *struct{ Body SharedGroupName }) (Redriven, error) {
+	source := catalog.SourceOf(in.Body.Name)
+	q := a.Queues.FindBacklog(catalog.DeadLetterQueueOf(source))
+	switch {
+	case q == nil:
+		return Redriven{}, NotFound("no shared subscription group %s has dead letters; to list the groups, run `millrace group list`", source)
+	case a.Queues.FindBacklog(source) == nil:
+		return Redriven{}, NotFound("the backlog of %s has ended; start one of its workers first", source)
+	}
+	callerFromContext(ctx).addAuditField("group", source)
+	return a.redriveQueue(ctx, q, queues.RedriveRequest{Limit: redriveLimit, TimeLimit: redriveTimeLimit})
 }
