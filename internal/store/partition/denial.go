@@ -5,6 +5,9 @@ import "slices"
 // Members of a shared subscription can have different permissions. A message that one of them may
 // not receive goes to another, and is then exempt from key ordering.
 
+// maxDeferred limits deniedMessages.deferred, which is retried whenever a member gains capacity.
+const maxDeferred = 8192
+
 // deniedMessages holds the messages of a consumer group that a member may not receive.
 type deniedMessages struct {
 	by map[uint64][]*GroupMember // the members that were denied a message, by its offset

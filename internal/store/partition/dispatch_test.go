@@ -305,26 +305,15 @@ func TestKeysStayWithTheirMember(t *testing.T) {
 	want(t, "members with keys", len(per), 3)
 }
 
-// A key whose member has no capacity does not block other keys, up to the read-ahead limit.
-func TestReadAhead(t *testing.T) {
+func TestStuckKeyDelaysOnlyItsOwnMessages(t *testing.T) {
 	r := newRig(t, Settings{Dispatch: KeyOrdered})
 	r.group("g")
 	r.join("g", 1, 10)
-	r.d.ahead = 5
-	for range 8 {
-		r.publish(keyed("x", "x"))
+	for range 10 {
+		r.publish(slices.Repeat([]Message{keyed("x", "x")}, 1000)...)
 	}
 	r.publish(keyed("y", "y"))
-	got := r.pump()
-	want(t, "x alone, y is too far", payloads(got), []string{"x>1#1"})
-	s, _ := r.d.Status("g")
-	want(t, "parked", s.Parked, 5)
-	for range 2 {
-		r.d.Ack(got[0].Token)
-		got = r.pump()
-	}
-	r.d.Ack(got[0].Token)
-	want(t, "y comes into view", payloads(r.pump()), []string{"x>1#1", "y>1#1"})
+	want(t, "the first of each key", payloads(r.pump()), []string{"x>1#1", "y>1#1"})
 }
 
 func TestDelayAndExpiry(t *testing.T) {

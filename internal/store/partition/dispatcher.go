@@ -135,12 +135,9 @@ type DispatchSink interface {
 	DeadLetter(l *DeadLetter)
 }
 
-// pumpBudget is the maximum number of messages that one Pump call examines. readAhead limits how
-// far key-ordered dispatch searches for a deliverable message: it skips at most this many blocked
-// messages per consumer group.
+// pumpBudget is the maximum number of messages that one Pump call examines.
 const (
 	pumpBudget = 4096
-	readAhead  = 8192
 
 	// maxWaiting is the maximum number of messages that wait for a backoff or a delivery delay.
 	// Each group has an equal share, at which its deliveries pause until one of them is due.
@@ -156,7 +153,6 @@ type Dispatcher struct {
 	configVersion uint64
 	groups        []*groupDispatchState // in the same order as Machine.groups
 	leases        leaseTable
-	ahead         int // set to readAhead; tests lower it
 	budget        int // set to pumpBudget; tests lower it
 	first         int // index of the group that Pump serves first
 
@@ -174,7 +170,7 @@ type Dispatcher struct {
 
 // NewDispatcher returns a Dispatcher for the messages in m, with no members and no leases.
 func NewDispatcher(m *Machine, log BatchSource, sink DispatchSink) *Dispatcher {
-	d := &Dispatcher{m: m, log: log, sink: sink, ahead: readAhead, budget: pumpBudget}
+	d := &Dispatcher{m: m, log: log, sink: sink, budget: pumpBudget}
 	d.sync()
 	return d
 }
@@ -441,12 +437,15 @@ func (d *Dispatcher) closeGroup(c *groupDispatchState) {
 
 // Memory estimates the bytes of the dispatch state.
 func (d *Dispatcher) Memory() int64 {
-	const groupBytes, messageBytes = 500, 64
-	messages := d.leases.used
+	const groupBytes, messageBytes, parkedBytes = 500, 64, 24
+	messages, parked := d.leases.used, 0
 	for _, c := range d.groups {
-		messages += len(c.waiting) + len(c.ready) + len(c.inheritedFailures)
+		messages += len(c.waiting) + len(c.ready) + len(c.inheritedFailures) + len(c.denied.by)
+		if c.keys != nil {
+			parked += len(c.keys.parked.nodes)
+		}
 	}
-	return int64(len(d.groups)*groupBytes + messages*messageBytes)
+	return int64(len(d.groups)*groupBytes + messages*messageBytes + parked*parkedBytes)
 }
 
 // GroupStatus describes the dispatch state of a consumer group on the leader.

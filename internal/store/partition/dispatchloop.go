@@ -52,8 +52,7 @@ func (d *Dispatcher) deliver(c *groupDispatchState, now int64, budget *int) erro
 	}
 	c.retryDeferred()
 	waitingLimit := maxWaiting / max(1, len(d.m.groups))
-	for len(c.open) > 0 && *budget > 0 && d.leases.used < MaxLeases && len(c.waiting) < waitingLimit &&
-		(c.keys == nil || c.keys.parked.used < d.ahead) && len(c.denied.deferred) < d.ahead {
+	for len(c.open) > 0 && *budget > 0 && d.leases.used < MaxLeases && len(c.waiting) < waitingLimit && len(c.denied.deferred) < maxDeferred {
 		it, fresh, ok := c.peekNext(d.m.end)
 		if !ok {
 			return nil
@@ -127,6 +126,10 @@ func (d *Dispatcher) serveKey(c *groupDispatchState, it pendingDelivery, fresh b
 		return
 	}
 	k.park(n, it)
+	// A key that is stuck for long must not collect the messages that the queue has dropped since.
+	for s := k.at(n); s.mode != keyWaiting && s.first != s.last && c.contains(k.head(n).offset); {
+		k.unpark(n)
+	}
 	k.advance(n)
 }
 

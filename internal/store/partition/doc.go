@@ -108,8 +108,8 @@
 //
 // At most MaxLeases messages of a partition are in flight at once. At most about one million
 // messages per group can wait for a backoff or a delay; at the limit, deliveries to the group pause
-// until one of them is due. Under KeyOrdered, the dispatcher sets aside at most 8192 blocked
-// messages per group while it searches for a deliverable one. A batch holds at most MaxBatch
+// until one of them is due. Under KeyOrdered, each message that waits for its key takes 24 bytes
+// of memory. A batch holds at most MaxBatch
 // messages. The limits on groups and deduplication IDs are part of Settings.
 //
 // # Memory use

@@ -66,10 +66,15 @@ func (p *parkedMessages) put(it pendingDelivery, next uint32) uint32 {
 	return uint32(len(p.nodes))
 }
 
+// maxIdleParked is the number of unused nodes that are kept while no message is parked.
+const maxIdleParked = 8192
+
 func (p *parkedMessages) clear(n uint32) (next uint32) {
 	s := &p.nodes[n-1]
 	next, s.next, p.free = s.next, p.free, n
-	p.used--
+	if p.used--; p.used == 0 && len(p.nodes) > maxIdleParked {
+		*p = parkedMessages{}
+	}
 	return next
 }
 

@@ -166,7 +166,7 @@ func (s *simulation) spoil() {
 }
 
 func (s *simulation) lead() {
-	s.f = &referee{n: s.n, ahead: rapid.SampledFrom([]int{2, 50}).Draw(s.t, "ahead"), groups: map[string]*court{}, outs: map[LeaseToken]*flight{}, used: map[LeaseToken]bool{}}
+	s.f = &referee{n: s.n, groups: map[string]*court{}, outs: map[LeaseToken]*flight{}, used: map[LeaseToken]bool{}}
 	s.f.decide = func() OfferResult {
 		return rapid.SampledFrom([]OfferResult{Leased, Leased, Leased, Leased, Done, NoRoom, Unfit}).Draw(s.t, "verdict")
 	}
@@ -178,7 +178,6 @@ func (s *simulation) lead() {
 	for _, c := range s.d.groups {
 		c.inheritedFailures = nil
 	}
-	s.d.ahead = s.f.ahead
 	s.d.budget = rapid.SampledFrom([]int{1, 3, pumpBudget}).Draw(s.t, "budget")
 	s.f.sync()
 	s.inflight, s.stale = nil, nil
@@ -400,11 +399,7 @@ func (s *simulation) pump() {
 		}
 	}
 	s.slow = false
-	parked := func(group string) int {
-		status, _ := s.d.Status(group)
-		return status.Parked
-	}
-	s.f.after(parked, func(group string, key KeyHash) *GroupMember { return s.d.findGroup(group).keys.memberOf(key) })
+	s.f.after(func(group string, key KeyHash) *GroupMember { return s.d.findGroup(group).keys.memberOf(key) })
 }
 
 // token returns a lease token, which may be valid or invalid.

@@ -11,7 +11,6 @@ import (
 type referee struct {
 	n       *naive
 	now     int64
-	ahead   int
 	groups  map[string]*court
 	outs    map[LeaseToken]*flight
 	used    map[LeaseToken]bool
@@ -375,10 +374,8 @@ func (r *referee) before(now int64) {
 	}
 }
 
-// after checks that Pump left no work undone. parked returns the number of a group's messages that
-// are blocked by key ordering; at the limit, the dispatcher reads no further. home returns the
-// member that owns a key.
-func (r *referee) after(parked func(group string) int, home func(group string, key KeyHash) *GroupMember) {
+// after checks that Pump left no work undone. home returns the member that owns a key.
+func (r *referee) after(home func(group string, key KeyHash) *GroupMember) {
 	if len(r.overdue) > 0 {
 		r.fault("expired leases were not reported: %v", r.overdue)
 	}
@@ -396,7 +393,7 @@ func (r *referee) after(parked func(group string) int, home func(group string, k
 				open++
 			}
 		}
-		if r.n.s.Paused || open == 0 || c.keyed && parked(g.name) >= r.ahead {
+		if r.n.s.Paused || open == 0 {
 			continue
 		}
 		for o := r.n.start; o < r.n.end(); o++ {
