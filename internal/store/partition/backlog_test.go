@@ -1,6 +1,9 @@
 package partition
 
-import "testing"
+import (
+	"fmt"
+	"testing"
+)
 
 func TestPipelinedKeyMovesInOrder(t *testing.T) {
 	r := newRig(t, Settings{Dispatch: KeyPipelined})
@@ -132,4 +135,32 @@ func TestReturnNeedsAClaimThatIsNotFinal(t *testing.T) {
 	for offset := range uint64(3) {
 		want(t, "return of a forgotten claim", r.giveBack(offset, 7), AppendOutcome{Duplicate, offset})
 	}
+}
+
+func TestDeniedKeyStaysWithOneMember(t *testing.T) {
+	const watcher, keys, rounds = 3, 12, 4
+	r := newRig(t, Settings{Dispatch: KeyPipelined})
+	r.group("g")
+	for id := range uint64(watcher) {
+		r.join("g", id+1, 100)
+	}
+	r.verdict = func(d *Delivery) OfferResult {
+		if d.Member == watcher {
+			return Denied
+		}
+		return Leased
+	}
+	for i := range keys * rounds {
+		r.publish(keyed(fmt.Sprint(i%keys), ""))
+	}
+	last, count := map[KeyHash]Delivery{}, 0
+	for _, d := range r.pump() {
+		if before, ok := last[d.Message.Key]; d.Member == watcher {
+			continue
+		} else if ok && (before.Member != d.Member || before.Offset > d.Offset) {
+			t.Errorf("member %d gets offset %d after member %d got offset %d", d.Member, d.Offset, before.Member, before.Offset)
+		}
+		last[d.Message.Key], count = d, count+1
+	}
+	want(t, "deliveries", count, keys*rounds)
 }

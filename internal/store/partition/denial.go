@@ -3,7 +3,7 @@ package partition
 import "slices"
 
 // Members of a shared subscription can have different permissions. A message that one of them may
-// not receive goes to another, and is then exempt from key ordering.
+// not receive goes to another, together with the waiting messages of its key.
 
 // maxDeferred limits deniedMessages.deferred, which is retried whenever a member gains capacity.
 const maxDeferred = 8192
@@ -12,8 +12,9 @@ const maxDeferred = 8192
 type deniedMessages struct {
 	by map[uint64][]*GroupMember // the members that were denied a message, by its offset
 	// deferred messages wait until another member has capacity. hasOpened is set when one has.
-	deferred  []pendingDelivery
-	hasOpened bool
+	deferred    []pendingDelivery
+	hasOpened   bool
+	hasMovedKey bool // a key may have become runnable for another member
 	// unwanted messages were denied to all connected members, and wait for the next one.
 	unwanted []pendingDelivery
 }
@@ -33,11 +34,23 @@ func (d *Dispatcher) deny(c *groupDispatchState, n uint32) {
 		c.denied.by = map[uint64][]*GroupMember{}
 	}
 	c.denied.by[s.offset] = append(c.denied.by[s.offset], s.member)
-	if s.key != 0 {
+	if s.key != 0 && !c.moveKey(s.key, s.offset) {
 		c.keys.endLease(s.key)
 		s.key = 0
 	}
 	d.release(c, n, "")
+}
+
+// moveKey gives key number n to a member that was not denied the message at offset, and reports
+// whether there is one.
+func (s *groupDispatchState) moveKey(n uint32, offset uint64) bool {
+	others := slices.DeleteFunc(s.keyOwners(), func(m *GroupMember) bool { return slices.Contains(s.denied.by[offset], m) })
+	if len(others) == 0 {
+		return false
+	}
+	state := s.keys.at(n)
+	state.substitute, s.denied.hasMovedKey = others[state.key.Partition(len(others))], true
+	return true
 }
 
 // serveDenied offers the next message, which some members may not receive, to another member.

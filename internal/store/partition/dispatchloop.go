@@ -35,7 +35,8 @@ func (d *Dispatcher) serve(c *groupDispatchState, now int64, budget *int) error 
 	if err := d.sendDeadLetters(c); err != nil {
 		return err
 	}
-	if !d.m.settings.Paused && !d.held {
+	for again := !d.m.settings.Paused && !d.held; again; again = c.denied.hasMovedKey && *budget > 0 {
+		c.denied.hasMovedKey = false
 		if err := d.deliver(c, now, budget); err != nil {
 			return err
 		}
@@ -118,14 +119,19 @@ func (d *Dispatcher) serveKey(c *groupDispatchState, it pendingDelivery, fresh b
 	k := c.keys
 	key := d.delivery.Message.Key
 	c.consumeNext(fresh)
-	n, m := k.lookup(key), k.memberOf(key)
+	n := k.lookup(key)
 	if n == 0 {
 		n = k.add(key, keyInFlight)
 	}
+	m := k.ownerOf(k.at(n))
 	if s := k.at(n); s.first == 0 && k.mayLease(s) && m.openIndex >= 0 && d.offer(c, m, it, time, now, n) {
 		return
 	}
-	k.park(n, it)
+	if k.isPipelined { // it may have waited for a member that may receive it
+		k.parkInOrder(n, it)
+	} else {
+		k.park(n, it)
+	}
 	// A key that is stuck for long must not collect the messages that the queue has dropped since.
 	for s := k.at(n); s.mode != keyWaiting && s.first != s.last && c.contains(k.head(n).offset); {
 		k.unpark(n)
@@ -158,6 +164,11 @@ func (d *Dispatcher) serveRunnableKey(c *groupDispatchState, m *GroupMember, now
 	it := k.head(n)
 	if !k.mayLease(k.at(n)) { // the key has just moved, and its previous member has leases
 		k.popRunnable(m)
+		return nil
+	}
+	if k.ownerOf(k.at(n)) != m { // see moveKey
+		k.advance(k.popRunnable(m))
+		c.denied.hasMovedKey = true
 		return nil
 	}
 	if c.contains(it.offset) { // purged, or dropped by retention

@@ -1,5 +1,9 @@
 package partition
 
+import (
+	"cmp"
+)
+
 // keySlots is the number of hash slots used to assign keys to the members of a group. In a group
 // with more members than slots, some members receive no keyed messages.
 const keySlots = 1024
@@ -39,6 +43,7 @@ type keyState struct {
 	next        uint32       // next key in the run queue or the free list
 	leased      uint32       // number of messages in flight
 	holder      *GroupMember // the member that has them
+	substitute  *GroupMember // replaces the owner of the key's slot, unless nil; see moveKey
 	mode        keyPhase
 }
 
@@ -101,6 +106,11 @@ func (k *keyOrderedDispatch) add(key KeyHash, mode keyPhase) uint32 {
 // memberOf returns the member that owns the key's hash slot, or nil if the group has no members.
 func (k *keyOrderedDispatch) memberOf(key KeyHash) *GroupMember { return k.owner[key%keySlots] }
 
+// ownerOf returns the member that receives the messages of a tracked key, or nil.
+func (k *keyOrderedDispatch) ownerOf(s *keyState) *GroupMember {
+	return cmp.Or(s.substitute, k.memberOf(s.key))
+}
+
 // park appends a message to the parked messages of key number n.
 func (k *keyOrderedDispatch) park(n uint32, it pendingDelivery) {
 	s := k.at(n)
@@ -116,7 +126,12 @@ func (k *keyOrderedDispatch) park(n uint32, it pendingDelivery) {
 // parkInOrder returns a message to key number n, ahead of the parked messages with higher offsets.
 // Under KeyOrdered, it was the first one and stays so, even if a delayed message is now behind it.
 func (k *keyOrderedDispatch) parkInOrder(n uint32, it pendingDelivery) {
-	s, node := k.at(n), k.parked.put(it, 0)
+	s := k.at(n)
+	if k.isPipelined && s.last != 0 && k.parked.nodes[s.last-1].offset < it.offset {
+		k.park(n, it)
+		return
+	}
+	node := k.parked.put(it, 0)
 	link := &s.first
 	for k.isPipelined && *link != 0 && k.parked.nodes[*link-1].offset < it.offset {
 		link = &k.parked.nodes[*link-1].next
@@ -143,7 +158,7 @@ func (k *keyOrderedDispatch) unpark(n uint32) {
 
 // mayLease reports whether the messages that a key has in flight allow another one.
 func (k *keyOrderedDispatch) mayLease(s *keyState) bool {
-	return s.leased == 0 || k.isPipelined && s.holder == k.memberOf(s.key)
+	return s.leased == 0 || k.isPipelined && s.holder == k.ownerOf(s)
 }
 
 // endLease is called when a message of key number n is no longer in flight.
@@ -171,7 +186,7 @@ func (k *keyOrderedDispatch) advance(n uint32) {
 func (k *keyOrderedDispatch) makeRunnable(n uint32) {
 	s := k.at(n)
 	s.mode, s.next = keyRunnable, 0
-	s.queuedOn = k.memberOf(s.key)
+	s.queuedOn = k.ownerOf(s)
 	m := s.queuedOn
 	if m == nil {
 		return
@@ -237,6 +252,11 @@ func (k *keyOrderedDispatch) leave(m *GroupMember, members []*GroupMember) {
 		}
 		k.owner[i] = members[to]
 		members[to].slots++
+	}
+	for i := range k.states {
+		if k.states[i].substitute == m {
+			k.states[i].substitute = nil
+		}
 	}
 	m.slots = 0
 	m.runFirst = 0
