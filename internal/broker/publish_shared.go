@@ -54,6 +54,10 @@ func ParseStrategy(name string) (ShareStrategy, error) {
 // member has no room.
 func (s ShareStrategy) IsHash() bool { return s == HashClient || s == HashTopic }
 
+// HasAffinity reports whether the choice of a member depends on earlier messages. A group's backlog
+// then chooses for QoS 0 messages too.
+func (s ShareStrategy) HasAffinity() bool { return s.IsHash() || s == Sticky }
+
 // SharedGroupKey identifies a shared subscription group by its name and topic filter.
 type SharedGroupKey struct{ Group, Filter string }
 

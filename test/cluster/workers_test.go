@@ -172,3 +172,24 @@ func TestPoisonMessageBecomesADeadLetter(t *testing.T) {
 	worker.Deliver("jobs/a", "good")
 	operator.Quiet()
 }
+
+func TestKeyHasOneMemberAtEveryQoS(t *testing.T) {
+	const keys = 12
+	for _, strategy := range []string{"hash_topic", "sticky"} {
+		g := groupRig{standalone(t, "mqtt.shared_strategy="+strategy), t, "jobs"}
+		members := []*wire.Conn{g.join(0, "a", 1, 3600, 100), g.join(0, "b", 1, 3600, 100), g.join(0, "c", 1, 3600, 100)}
+		publisher := g.joinClean(0, "publisher")
+		for i := range 2 * keys {
+			publisher.Publish(wire.Publish{Topic: fmt.Sprint("jobs/", i/2), QoS: byte(i % 2)})
+		}
+		g.awaitOutput(t, 0, "group list -o json", fmt.Sprintf(`"in_flight":%d,`, keys))
+		for _, c := range members {
+			c.Write(wire.Pingreq())
+			for p := c.Read(); p.Type == wire.PUBLISH; p = c.Read() {
+				if next := c.Read(); p.QoS() != 0 || next.Topic != p.Topic {
+					t.Fatalf("%s: a member receives %v and %v", strategy, p, next)
+				}
+			}
+		}
+	}
+}

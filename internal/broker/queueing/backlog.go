@@ -147,7 +147,7 @@ func (q *Queues) ensureBacklog(cs *consumer) {
 
 // MatchBacklogs implements broker.WorkerQueues.
 func (w *worker) MatchBacklogs(m *message.Message, dst []*queues.Queue) []*queues.Queue {
-	if m.QoS == 0 || message.Reserved(m.Topic) {
+	if m.QoS == 0 && !w.all.b.SharedStrategy().HasAffinity() || message.Reserved(m.Topic) {
 		return dst
 	}
 	return w.all.set.MatchBacklogs(m.Topic, &w.matches, dst)
