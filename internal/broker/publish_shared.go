@@ -243,10 +243,11 @@ func (p *Publication) offerToMember(s *subscription, mayDecline bool) bool {
 }
 
 // storeInBacklog stores a message that needs a member, and returns true, if its group has a
-// backlog by now. The message was then published before that existed, or on a node that lags.
+// backlog by now. The message was then published before that existed, on a node that lags, or below
+// $SYS, for which publishers look up no backlogs.
 func (p *Publication) storeInBacklog(with SharedGroupKey) bool {
 	b := p.w.b
-	if p.m.QoS == 0 || b.queues == nil || message.Reserved(p.m.Topic) {
+	if p.m.QoS == 0 || b.queues == nil {
 		return false
 	}
 	isResent := p.waits && p.sender != senderGone && p.origin == nil

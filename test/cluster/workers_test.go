@@ -193,3 +193,11 @@ func TestKeyHasOneMemberAtEveryQoS(t *testing.T) {
 		}
 	}
 }
+
+func TestPersistentMemberReceivesSysEvents(t *testing.T) {
+	no := standalone(t)
+	member := no.joinPersistent(0, "auditor", 3600)
+	member.Subscribe("$share/audit/$SYS/broker/clients/device/connected", 1)
+	no.joinClean(0, "device")
+	member.Expect(wire.PUBLISH)
+}
