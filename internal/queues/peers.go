@@ -3,11 +3,13 @@ package queues
 import (
 	"encoding/binary"
 	"errors"
+	"math"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/cluster/replicas"
 	"github.com/millrace-mq/millrace/internal/cluster/replog"
 	"github.com/millrace-mq/millrace/internal/platform/wire"
+	"github.com/millrace-mq/millrace/internal/store/partition"
 )
 
 // This file defines the messages that a partition exchanges with its counterparts on other nodes,
@@ -142,13 +144,23 @@ const (
 	settlePollInterval = time.Millisecond
 )
 
-// Yield implements replicas.PartitionMachine.
+// maxYieldTime limits the wait of a backlog whose members keep acknowledging. Their windows hold
+// about two seconds of work, unless they have set a larger Receive Maximum.
+const maxYieldTime = 15 * time.Second
+
+// Yield implements replicas.PartitionMachine. The next leader of a backlog with a hash strategy
+// divides the keys anew, so that waits for as long as the messages in flight become fewer.
 func (p *Partition) Yield() {
-	for limit := time.Now().Add(settleTimeout); time.Now().Before(limit); time.Sleep(settlePollInterval) {
+	began, fewest := time.Now(), math.MaxInt
+	awaitsKeys := p.queue.limits.Load().Dispatch == partition.KeyPipelined
+	for limit := began.Add(settleTimeout); time.Now().Before(limit); time.Sleep(settlePollInterval) {
 		p.mu.Lock()
 		d := p.mu.dispatcher
 		if d != nil {
 			d.Hold(true)
+			if n := d.CountLeases(); awaitsKeys && n < fewest && time.Since(began) < maxYieldTime {
+				fewest, limit = n, time.Now().Add(settleTimeout)
+			}
 		}
 		idle := d == nil || d.Idle() && !p.mu.settling && p.mu.retrySettle == nil
 		p.mu.Unlock()

@@ -2,11 +2,14 @@ package cluster
 
 import (
 	"fmt"
+	"net/http"
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/millrace-mq/millrace/mqtt"
+	"github.com/millrace-mq/millrace/test/tier"
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
@@ -200,4 +203,27 @@ func TestPersistentMemberReceivesSysEvents(t *testing.T) {
 	member.Subscribe("$share/audit/$SYS/broker/clients/device/connected", 1)
 	no.joinClean(0, "device")
 	member.Expect(wire.PUBLISH)
+}
+
+// The slow member needs longer for its messages than a handover waits for a queue.
+func TestDrainKeepsKeysInOrder(t *testing.T) {
+	tier.SkipInGate(t, "waits for a slow member")
+	const total = 25
+	g := groupRig{start(t, 3, "mqtt.shared_strategy=hash_topic"), t, "jobs"}
+	for node := range 2 {
+		member := g.join(2, "slow", 1, 3600, total)
+		g.publishNumbered(t, 2, g.name, total)
+		var held []wire.Packet
+		for range total {
+			held = append(held, member.Expect(wire.PUBLISH))
+		}
+		g.callAPI(within(t), 2, http.MethodPut, fmt.Sprintf("/api/v1/cluster/nodes/%d/drain", node+1), "")
+		for _, p := range held {
+			time.Sleep(100 * time.Millisecond)
+			member.Acknowledge(p)
+		}
+		g.joinClean(2, "publisher").Publish(wire.Publish{Topic: g.name, Payload: "new", QoS: 1})
+		member.Deliver(g.name, "new")
+		member.Leave()
+	}
 }

@@ -133,7 +133,7 @@ func (peers *Peers) setDrained(nodes []uint64) {
 // replica.
 type handoverPreparer interface {
 	// Yield stops starting new work because leadership is about to be transferred. It returns when
-	// no work is in flight, or after a timeout of one to two seconds.
+	// no work is in flight, or when that has made no progress for one to two seconds.
 	Yield()
 	// Resume undoes Yield. Work continues if this node is still the leader.
 	Resume()

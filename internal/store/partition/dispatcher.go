@@ -202,6 +202,9 @@ func (d *Dispatcher) Idle() bool {
 	return !d.Unproposed()
 }
 
+// CountLeases returns the number of messages in flight.
+func (d *Dispatcher) CountLeases() int { return d.leases.used }
+
 // Unproposed reports whether there are settlements or failures that Proposal has not returned.
 func (d *Dispatcher) Unproposed() bool {
 	for _, c := range d.groups {
