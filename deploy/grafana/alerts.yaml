@@ -46,6 +46,16 @@ groups:
           summary: "Group {{ $labels.group }} of queue {{ $labels.queue }} is falling behind"
           description: Messages arrive faster than they are consumed. The oldest has been queued for {{ $value | humanizeDuration }}. Add consumers or increase their prefetch.
 
+      - alert: MillraceBacklogBehind
+        expr: >-
+          max by (group) (millrace_shared_backlog_oldest_seconds{group!~"[$]share/[^/]*[$]dlq/.*"}) > 600
+          and max by (group) (millrace_shared_backlog_members) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The shared subscription {{ $labels.group }} has an old message"
+          description: The oldest has waited for {{ $value | humanizeDuration }}. Add members, or look for one that hangs.
+
       - alert: MillraceSubscribersLoseMessages
         expr: sum by (instance, reason) (rate(millrace_messages_dropped_total{reason=~"slow_consumer|queue_full"}[5m])) > 0
         for: 10m

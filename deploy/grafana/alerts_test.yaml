@@ -9,6 +9,10 @@ tests:
       - {series: 'millrace_queue_group_lag{instance="b", queue="orders", group="workers"}', values: '0+100x60'}
       - {series: 'millrace_queue_group_oldest_seconds{instance="b", queue="orders", group="workers"}', values: '0+60x60'}
       - {series: 'millrace_queue_group_members{instance="b", queue="orders", group="workers"}', values: '2x60'}
+      - {series: 'millrace_shared_backlog_oldest_seconds{instance="b", group="$share/w/jobs"}', values: '0+60x60'}
+      - {series: 'millrace_shared_backlog_members{instance="b", group="$share/w/jobs"}', values: '2x60'}
+      - {series: 'millrace_shared_backlog_oldest_seconds{instance="b", group="$share/w$dlq/jobs"}', values: '0+60x60'}
+      - {series: 'millrace_shared_backlog_members{instance="b", group="$share/w$dlq/jobs"}', values: '1x60'}
       - {series: 'millrace_takeovers_total{instance="b"}', values: '0+120x60'}
       - {series: 'millrace_publishes_refused_total{instance="b"}', values: '0+120x60'}
       - {series: 'millrace_cluster_partitions_without_leader{instance="b"}', values: '0x30 4x30'}
@@ -29,6 +33,13 @@ tests:
             exp_annotations:
               summary: Group workers of queue orders is falling behind
               description: Messages arrive faster than they are consumed. The oldest has been queued for 1h 0m 0s. Add consumers or increase their prefetch.
+      - eval_time: 60m
+        alertname: MillraceBacklogBehind
+        exp_alerts:
+          - exp_labels: {severity: warning, group: $share/w/jobs}
+            exp_annotations:
+              summary: The shared subscription $share/w/jobs has an old message
+              description: The oldest has waited for 1h 0m 0s. Add members, or look for one that hangs.
       - eval_time: 60m
         alertname: MillraceClientsFightForAName
         exp_alerts:

@@ -51,7 +51,7 @@ var adminChecks = []adminCheck{
 	{"groups", (*adminRig).checkGroups, false, []string{
 		"POST queues/{queue}/messages", "POST queues/{queue}/redrive", "POST queues/{queue}/discard", "POST queues/{queue}/groups/{group}/seek", "DELETE queues/{queue}/groups/{group}",
 	}},
-	{"backlogs", (*adminRig).checkBacklogs, false, []string{"POST shared-groups/purge"}},
+	{"backlogs", (*adminRig).checkBacklogs, false, []string{"POST shared-groups/purge", "POST shared-groups/redrive"}},
 	{"connectors", (*adminRig).checkConnectors, false, []string{"POST connectors/{connector}/sync"}},
 	{"placement", (*adminRig).checkPlacement, true, []string{
 		"POST cluster/transfer", "POST cluster/rebalance", "PUT cluster/nodes/{node}/drain", "DELETE cluster/nodes/{node}/drain",
@@ -428,6 +428,9 @@ func (r *adminRig) checkBacklogs() {
 	r.expect("shared-groups", `"depth":1`)
 	r.change("POST shared-groups/purge", `{"name": "$share/g/open/job"}`)
 	r.expect("shared-groups", `"depth":0`)
+	reader := r.join(r.other, wire.Connect{Version: wire.V311, ClientID: "reader"})
+	reader.Subscribe("$share/g$dlq/open/job", 1)
+	r.change("POST shared-groups/redrive", `{"name": "$share/g/open/job"}`)
 }
 
 func (r *adminRig) checkConnectors() {

@@ -157,6 +157,7 @@ func (g groupRig) checkRestart() {
 	g.join(0, "first", 1, 3600, 10).Unsubscribe(g.filter())
 	g.awaitOutput(g.t, 1, "group list restart -o json", `"members":0`, `"expires"`)
 	g.publishNumbered(g.t, 1, g.name, 5)
+	g.awaitOutput(g.t, 0, "status", "no_members", g.filter(), "is deleted at")
 	g.expectAll(g.take(g.join(2, "second", 1, 3600, 10), 5), 5)
 	g.joinClean(1, g.name+"second")
 	g.publishNumbered(g.t, 1, g.name, 5)

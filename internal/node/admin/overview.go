@@ -44,9 +44,12 @@ type Overview struct {
 
 // QueueTotals holds totals over the durable queues on this node.
 type QueueTotals struct {
-	Count    uint64 `json:"count"`
-	Messages uint64 `json:"messages" doc:"Total backlog of all queues. A queue's backlog is the number of messages that its slowest consumer group has not finished processing."`
-	Bytes    uint64 `json:"bytes"`
+	Count         uint64 `json:"count"`
+	Messages      uint64 `json:"messages" doc:"Total backlog of all queues and shared subscription groups. A queue's backlog is the number of messages that its slowest consumer group has not finished processing."`
+	Bytes         uint64 `json:"bytes"`
+	Groups        uint64 `json:"groups" doc:"Backlogs of shared subscription groups. In a cluster, a node counts those that it leads."`
+	GroupMessages uint64 `json:"group_messages" doc:"Messages in those backlogs."`
+	GroupBytes    uint64 `json:"group_bytes"`
 }
 
 // Latency holds the node's internal delays in milliseconds, averaged over the last 10 seconds.
@@ -136,7 +139,7 @@ func (nc *NodeComponents) localOverview(context.Context, *struct{}) (*nodeOvervi
 		Connections: state.Connections, Clients: state.Clients, Sessions: state.Sessions, Subscriptions: state.Subscriptions,
 		RetainedMessages: state.RetainedMessages, RetainedBytes: state.RetainedBytes,
 		Rates: r.Rates, Totals: r.Totals, Dropped: s.ByReason("Dropped"), Refused: s.ByReason("ConnectsRefused"),
-		Queues:    QueueTotals{Count: s.Queues, Messages: s.QueueDepth, Bytes: s.QueueBytes},
+		Queues:    QueueTotals{Count: s.Queues, Messages: s.QueueDepth, Bytes: s.QueueBytes, Groups: s.SharedBacklogs, GroupMessages: s.SharedMessages, GroupBytes: s.SharedMessageBytes},
 		Latency:   Latency{Loops: monitor.Milliseconds(r.LoopWait), Disk: monitor.Milliseconds(r.DiskWait)},
 		Memory:    Memory{Used: s.MemoryInUse, Resident: memory.Resident(), Limit: s.MemoryLimit},
 		Disk:      Disk{Free: s.DiskFree, MinFree: s.DiskMinFree, Full: s.LogFull == 1},

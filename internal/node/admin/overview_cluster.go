@@ -36,13 +36,13 @@ func (a *api) overview(ctx context.Context, in *NodeParam) (o Overview, err erro
 	o = Overview{
 		Node: own.Node, Version: own.Version, Started: own.Started, Now: own.Now, Ready: own.Ready, NotReadyReason: own.NotReadyReason, Disk: own.Disk,
 		Rates: map[string]float64{}, Totals: map[string]uint64{}, Dropped: map[string]uint64{}, Refused: map[string]uint64{},
-		Queues: own.Queues, Listeners: []Listener{}, Alarms: []Alarm{}, Missing: missing,
+		Queues: QueueTotals{Count: own.Queues.Count, Messages: own.Queues.Messages, Bytes: own.Queues.Bytes}, Listeners: []Listener{}, Alarms: []Alarm{}, Missing: missing,
 	}
 	for _, r := range all {
 		o.addNode(r.value)
 	}
 	if in.Node == "" { // a node holds only some replicas
-		o.Queues.Messages, o.Queues.Bytes = 0, 0
+		o.Queues.Messages, o.Queues.Bytes = o.Queues.GroupMessages, o.Queues.GroupBytes
 		for _, q := range a.Queues.Queues() {
 			sum := a.queueSummary(q)
 			o.Queues.Messages, o.Queues.Bytes = o.Queues.Messages+sum.Depth, o.Queues.Bytes+sum.Bytes
@@ -65,6 +65,8 @@ func (o *Overview) addNode(n *nodeOverview) {
 	o.Clients = o.Clients + n.Clients
 	o.Sessions = o.Sessions + n.Sessions
 	o.Subscriptions = o.Subscriptions + n.Subscriptions
+	q := &o.Queues
+	q.Groups, q.GroupMessages, q.GroupBytes = q.Groups+n.Queues.Groups, q.GroupMessages+n.Queues.GroupMessages, q.GroupBytes+n.Queues.GroupBytes
 	// Use the maximum and not the sum, because every node has a copy of the retained messages.
 	o.RetainedMessages, o.RetainedBytes = max(o.RetainedMessages, n.RetainedMessages), max(o.RetainedBytes, n.RetainedBytes)
 	o.Latency = Latency{max(o.Latency.Loops, n.Latency.Loops), max(o.Latency.Disk, n.Latency.Disk)}

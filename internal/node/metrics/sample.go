@@ -86,8 +86,8 @@ type Sample struct {
 
 	Queues          uint64 `metric:"queues" help:"Durable queues, including dead-letter queues."`
 	QueuePartitions uint64 `metric:"queue_partitions" help:"Partitions of all durable queues on this node."`
-	QueueDepth      uint64 `metric:"queue_depth" help:"Number of messages that count toward the max_depth limit, summed over all durable queues."`
-	QueueBytes      uint64 `metric:"queue_bytes" help:"Total size of the messages in all durable queues."`
+	QueueDepth      uint64 `metric:"queue_depth" help:"Number of messages that count toward the max_depth limit, summed over all durable queues and backlogs of shared subscription groups."`
+	QueueBytes      uint64 `metric:"queue_bytes" help:"Total size of the messages in all durable queues and backlogs of shared subscription groups."`
 	QueueDropped    uint64 `metric:"queue_dropped_total" help:"Messages removed from durable queues by retention, overflow or purge since the queues were created."`
 	// The per-queue and per-consumer-group metrics cover only the largest backlogs, because there
 	// may be thousands of queues.
@@ -100,11 +100,13 @@ type Sample struct {
 	GroupMembers        map[[2]string]uint64 `metric:"queue_group_members" label:"queue,group" help:"Connected consumers in a consumer group."`
 	GroupDeadLetters    map[[2]string]uint64 `metric:"queue_group_dead_letters_total" label:"queue,group" help:"Messages that a consumer group has dead-lettered since the group was created or its read position was last moved."`
 
-	SharedBacklogs uint64            `metric:"shared_backlogs" help:"Backlogs of shared subscription groups that this node leads."`
-	SharedDepth    map[string]uint64 `metric:"shared_backlog_depth" label:"group" help:"Messages in the backlog of a shared subscription group. A node reports the 100 largest backlogs that it leads."`
-	SharedBytes    map[string]uint64 `metric:"shared_backlog_bytes" label:"group" help:"Size of the backlog of a shared subscription group."`
-	SharedOldest   map[string]uint64 `metric:"shared_backlog_oldest_seconds" label:"group" help:"Age of the oldest message in the backlog of a shared subscription group; 0 if it is empty."`
-	SharedMembers  map[string]uint64 `metric:"shared_backlog_members" label:"group" help:"Connected members of a shared subscription group that has a backlog."`
+	SharedBacklogs     uint64            `metric:"shared_backlogs" help:"Backlogs of shared subscription groups that this node leads."`
+	SharedMessages     uint64            `metric:"shared_backlog_messages" help:"Messages in all backlogs that this node leads."`
+	SharedMessageBytes uint64            `metric:"shared_backlog_message_bytes" help:"Size of all backlogs that this node leads."`
+	SharedDepth        map[string]uint64 `metric:"shared_backlog_depth" label:"group" help:"Messages in the backlog of a shared subscription group. A node reports the 100 largest backlogs that it leads."`
+	SharedBytes        map[string]uint64 `metric:"shared_backlog_bytes" label:"group" help:"Size of the backlog of a shared subscription group."`
+	SharedOldest       map[string]uint64 `metric:"shared_backlog_oldest_seconds" label:"group" help:"Age of the oldest message in the backlog of a shared subscription group; 0 if it is empty."`
+	SharedMembers      map[string]uint64 `metric:"shared_backlog_members" label:"group" help:"Connected members of a shared subscription group that has a backlog."`
 
 	HistoryMessages [2]uint64 `metric:"history_messages_total" label:"result" values:"stored,dropped" help:"Messages published on this node, by whether the message history stored them. 'dropped': not stored, because the disk could not keep up, the message was too large, or history.when_full, history.max_rate or history.topics excluded the message."`
 

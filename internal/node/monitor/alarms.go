@@ -3,6 +3,7 @@ package monitor
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"net/netip"
 	"slices"
 	"strings"
@@ -185,7 +186,10 @@ func (a *alarms) checkDamage(r storage.DamageReport) {
 }
 
 func (a *alarms) checkQueues(p *Sources, s *metrics.Sample, now int64, troubles []insight.Refusal) {
-	a.trackGrowth(s.OneQueueDepth, now/60_000)
+	depths := map[string]uint64{}
+	maps.Copy(depths, s.OneQueueDepth)
+	maps.Copy(depths, s.SharedDepth)
+	a.trackGrowth(depths, now/60_000)
 	for name, depth := range s.OneQueueDepth {
 		q := p.Store.Queues.Find([]byte(name))
 		if q == nil {
@@ -195,7 +199,7 @@ func (a *alarms) checkQueues(p *Sources, s *metrics.Sample, now int64, troubles 
 			a.add("queue_full", "critical", name, "%s", describeFullQueue(q, s, depth))
 		}
 		if d := a.depths[name]; len(d) > growthMinutes && !catalog.IsDeadLetterQueue(name) {
-			a.add("queue_grows", "warning", name, "the backlog is %d messages and has grown by %d in the last %d minutes", depth, d[len(d)-1]-d[0], len(d)-1)
+			a.add("queue_grows", "warning", name, "%s", describeGrowth(depth, d))
 		}
 		if letters := s.OneQueueDeadLetters[name]; letters > 0 {
 			unit := "dead letters"
@@ -234,6 +238,11 @@ func (a *alarms) checkDeadLetterQueues(p *Sources) {
 			a.add("dead_letters_full", "critical", q.Name, "the dead-letter queue is at or near its size limit, at which new dead letters are dropped or stay in their queue; redrive or purge the queue, or raise its max_bytes or max_depth")
 		}
 	}
+}
+
+// describeGrowth returns the text of the queue_grows alarm. d holds the depths of recent minutes.
+func describeGrowth(depth uint64, d []uint64) string {
+	return fmt.Sprintf("the backlog is %d messages and has grown by %d in the last %d minutes", depth, d[len(d)-1]-d[0], len(d)-1)
 }
 
 // describeNoMembers returns the text of the no_members alarm.

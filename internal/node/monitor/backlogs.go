@@ -3,8 +3,11 @@ package monitor
 import (
 	"maps"
 	"slices"
+	"time"
 
+	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/node/metrics"
+	"github.com/millrace-mq/millrace/internal/queues"
 )
 
 // backlogWarningRatio is the part of its limit at which the backlog of a group or a session raises
@@ -12,12 +15,15 @@ import (
 const backlogWarningRatio = 0.75
 
 // sampleBacklogs fills in the metrics of shared subscription groups. Only the leader of a backlog
-// reports it, so that a sum over the nodes is right.
+// reports it by name, so that a sum over the nodes is right.
 func (m *Monitor) sampleBacklogs(s *metrics.Sample) {
 	var all []queueSample
 	for _, q := range m.sources.Store.Queues.Backlogs() {
-		if p := q.Partitions[0]; p.Leads() {
-			status := p.LocalStatus()
+		p := q.Partitions[0]
+		status := p.LocalStatus()
+		s.QueueDepth, s.QueueBytes = s.QueueDepth+status.Depth, s.QueueBytes+status.PendingBytes
+		if p.Leads() {
+			s.SharedMessages, s.SharedMessageBytes = s.SharedMessages+status.Depth, s.SharedMessageBytes+status.PendingBytes
 			x := queueSample{queue: q.Name, messages: status.Depth, bytes: status.PendingBytes, oldest: status.Oldest}
 			for _, g := range status.Groups {
 				x.members = g.Members - g.Suspended
@@ -34,11 +40,17 @@ func (m *Monitor) sampleBacklogs(s *metrics.Sample) {
 	}
 }
 
-// checkBacklogs raises an alarm for the groups and sessions that will soon drop messages.
+// checkBacklogs raises the alarms of the groups whose backlogs this node leads, and of the sessions
+// that will soon drop messages.
 func (a *alarms) checkBacklogs(p *Sources) {
-	count := 0
+	counts := map[string]int{}
+	add := func(code, subject, format string, args ...any) {
+		if counts[code]++; counts[code] <= maxClientsPerCode {
+			a.add(code, "warning", subject, format, args...)
+		}
+	}
 	for _, q := range p.Store.Queues.Backlogs() {
-		if !q.Partitions[0].Leads() || count == maxClientsPerCode {
+		if !q.Partitions[0].Leads() {
 			continue
 		}
 		s, limits := q.Partitions[0].LocalStatus(), q.Settings()
@@ -50,8 +62,19 @@ func (a *alarms) checkBacklogs(p *Sources) {
 			used = max(used, float64(s.PendingBytes)/float64(limits.MaxBytes))
 		}
 		if used >= backlogWarningRatio {
-			count++
-			a.add("group_backlog", "warning", q.Name, "the backlog of %d messages is at %.0f%% of its limit, at which the oldest ones are dropped; connect more members, or raise limits.max_group_backlog_bytes or max_group_backlog_messages", s.Depth, 100*used)
+			add("group_backlog", q.Name, "the backlog of %d messages is at %.0f%% of its limit, at which the oldest ones are dropped; connect more members, or raise limits.max_group_backlog_bytes or max_group_backlog_messages", s.Depth, 100*used)
+		}
+		isServed := slices.ContainsFunc(s.Groups, func(g queues.GroupStatus) bool { return g.Members > g.Suspended })
+		switch expiry := p.Store.Queues.BacklogExpiry(q.Name); {
+		case s.Depth == 0:
+		case catalog.IsDeadLetterBacklog(q.Name):
+			add("dead_letters", catalog.SourceOf(q.Name), "dead letters: %d; read them from %s, or run `millrace group redrive`", s.Depth, q.Name)
+		case !isServed && expiry != 0:
+			add("no_members", q.Name, "the group has no subscriber; its backlog, with a depth of %d, is deleted at %s", s.Depth, p.Poller.Clock().Date(expiry).UTC().Format(time.RFC3339))
+		case !isServed:
+			add("no_members", q.Name, "the group has no connected member, and its backlog has a depth of %d", s.Depth)
+		case len(a.depths[q.Name]) > growthMinutes:
+			add("queue_grows", q.Name, "%s", describeGrowth(s.Depth, a.depths[q.Name]))
 		}
 	}
 	for _, id := range slices.Sorted(maps.Keys(a.filling)) {

@@ -63,7 +63,7 @@ func TestDeniedMessageWaitsForAnotherMember(t *testing.T) {
 	r.d.Deny(got[0].Token)
 	r.d.Deny(got[1].Token)
 	want(t, "to the same member", len(r.pump()), 0)
-	r.d.DropUnwanted("g", 2) // one member is offline
+	want(t, "unwanted while one member is offline", r.d.HasUnwanted("g", 2), false)
 	r.join("g", 2, 1)
 	var taken []string
 	for range 4 {

@@ -21,7 +21,7 @@ const clientAlarm = /client/
 export function alarmLink(a: Pick<Alarm, 'code' | 'subject'>): string | undefined {
   if (a.code.startsWith('connector_') && a.subject) return href(['connectors', a.subject])
   if (a.code.startsWith('config_') || a.code === 'restart_required') return href(['settings'], { history: 'true' })
-  if (a.code === 'group_backlog') return href(['groups'], { search: a.subject! })
+  if (a.subject?.startsWith('$share/') && !clientAlarm.test(a.code)) return href(['groups'], { search: a.subject! })
   if (queueAlarm.test(a.code)) return href(['queues', a.subject!, ...(a.code === 'dead_letters' ? ['letters'] : [])])
   if (clientAlarm.test(a.code)) return a.subject ? href(['clients', a.subject]) : href(['explain'])
   if (['node_down', 'node_lagging', 'no_quorum'].includes(a.code) || (a.code === 'disk_full' && a.subject)) return href(['cluster'])

@@ -10,6 +10,7 @@ import { Age, DialogButton, ErrorMessage, Table } from './ui'
 interface Group extends Record<'members' | 'connected' | 'depth' | 'in_flight' | 'bytes' | 'dropped', number> {
   name: string
   oldest?: string
+  expires?: string
 }
 
 export function Groups({ route }: { route: Route }) {
@@ -24,6 +25,14 @@ export function Groups({ route }: { route: Route }) {
       <p>Deletes all {count(g.depth)} messages ({bytes(g.bytes)}) that wait for the group. This cannot be undone.</p>
     </DialogButton>
   )
+  const redrive = (g: Group) => hasRole('operator') && g.depth > 0 && /^\$share\/[^/]*\$dlq\//.test(g.name) && (
+    <DialogButton
+      label="Redrive…" title="Redrive the dead letters" verb="Redrive"
+      run={async () => `${count((await callApi<{ moved: number }>('POST', 'shared-groups/redrive', { name: g.name })).moved)} messages moved.`}
+    >
+      <p>Moves up to 10,000 dead letters back to the group's backlog. Its workers receive them again.</p>
+    </DialogButton>
+  )
   return (
     <>
       <NameSearch search={search} path={['groups']} />
@@ -34,14 +43,14 @@ export function Groups({ route }: { route: Route }) {
             label="Shared subscriptions" rows={data?.items} id={(g) => g.name}
             columns={[
               { head: 'Group', cell: (g) => g.name },
-              { head: 'Members', num: true, wide: true, cell: (g) => countCell(g.members) },
+              { head: 'Members', num: true, wide: true, cell: (g) => (g.expires ? <span class="warn">0, until {new Date(g.expires).toLocaleTimeString()}</span> : countCell(g.members)) },
               { head: 'Connected', num: true, cell: (g) => (g.connected || !g.depth ? countCell(g.connected) : <span class="warn">0</span>) },
               { head: 'Depth', num: true, cell: (g) => countCell(g.depth) },
               { head: 'Oldest message', num: true, wide: true, cell: (g) => <Age of={g.oldest} /> },
               { head: 'In flight', num: true, wide: true, cell: (g) => countCell(g.in_flight) },
               { head: 'Dropped', num: true, wide: true, cell: (g) => countCell(g.dropped, brief) },
               { head: 'Size', num: true, wide: true, cell: (g) => countCell(g.bytes, bytes) },
-              { head: 'Actions', cell: purge },
+              { head: 'Actions', cell: (g) => <>{redrive(g)} {purge(g)}</> },
             ]}
             empty={search ? 'No group matches.' : <>No group has a backlog. One gets it when a persistent session subscribes to <code>$share/GROUP/FILTER</code> with QoS 1 or 2.</>}
           />
