@@ -272,16 +272,20 @@ type trialConditions struct {
 	bound        uint64                            // exclusive limit of the offsets
 	isScoutReady bool                              // trialSendScouted is possible
 	canScan      bool                              // trialScan is possible
+	isConcurrent bool                              // the sink tells which request has failed
 	jitter       func(time.Duration) time.Duration // varies the pause between rounds
 }
 
 // nextTrial returns the next step while messages are parked, and ends the isolation if none is. One
-// trial is in flight at a time, so that a failure can be attributed.
+// trial is in flight at a time, so that a failure can be attributed, unless the sink can do that.
 func (d *diagnosis) nextTrial(b bufferView, in trialConditions) trial {
-	if d.inTrial > 0 || in.window == 0 {
+	if d.inTrial > 0 && !in.isConcurrent || in.window == 0 {
 		return trial{action: trialWait}
 	}
 	c := d.listCandidates(b, in.now, in.bound)
+	if d.inTrial > 0 {
+		return d.nextConcurrentTrial(&c, in.window)
+	}
 	first := d.retryFirst
 	// A burst can fill the buffer with more bad keys than a round has controls.
 	isScoutsTurn := d.controls >= maxControls/2 && (in.isScoutReady || in.canScan)
@@ -321,6 +325,23 @@ func (d *diagnosis) nextTrial(b bufferView, in trialConditions) trial {
 	return trial{action: trialWait}
 }
 
+// nextConcurrentTrial is nextTrial while messages are in flight. A parked message may hang until
+// its timeout, which must not hold up other keys.
+func (d *diagnosis) nextConcurrentTrial(c *trialCandidates, window int) trial {
+	room := d.inFlightLimit(window) - c.freeInTrial
+	switch {
+	case !c.anyParked:
+	case d.phase == phaseSuspects && c.due != nil && !c.isParkedInTrial:
+		return sendTrial(c.due)
+	case len(c.free) == 0:
+	case d.phase == phaseSuspects && room > 0:
+		return sendTrial(c.free[:min(len(c.free), room)]...)
+	case c.isParkedInTrial && c.freeInTrial == 0 && d.controls < maxControls:
+		return sendTrial(pickControl(c.free))
+	}
+	return trial{action: trialWait}
+}
+
 // endWaits makes the next round and all suspects due.
 func (d *diagnosis) endWaits(b bufferView, now time.Time) {
 	if d.phase == phaseOutage {
@@ -354,8 +375,11 @@ type trialCandidates struct {
 	anyParked bool
 	due       *outgoingMessage   // the first suspect to retry now
 	wake      time.Time          // when the next suspect is due; zero if there is none
-	free      []*outgoingMessage // not behind a parked message with the same key
+	free      []*outgoingMessage // not in flight, nor behind a parked message with the same key
 	follower  *outgoingMessage   // the next message behind diagnosis.overtakes
+
+	isParkedInTrial bool
+	freeInTrial     int // messages that would be free if they were not in flight
 }
 
 // listCandidates scans the buffer.
@@ -381,7 +405,10 @@ func (d *diagnosis) listCandidates(b bufferView, now time.Time, bound uint64) (c
 				}
 			}
 			c.anyParked, blocked[m.key] = true, true
+			c.isParkedInTrial = c.isParkedInTrial || m.inTrial
 		case m.offset >= bound:
+		case !blocked[m.key] && m.inTrial:
+			c.freeInTrial++
 		case !blocked[m.key]:
 			c.free = append(c.free, m)
 		case overtakes != nil && m.key == overtakes.key:

@@ -35,19 +35,21 @@ type sink interface {
 
 // outgoingMessage is a copy of a queued message that is waiting to be sent or acknowledged.
 type outgoingMessage struct {
-	at       uint16 // index in the sender's ring buffer
-	token    partition.LeaseToken
-	offset   uint64
-	time     int64  // when it was stored, Unix milliseconds
-	expires  int64  // in Unix milliseconds; 0 means never
-	from     []byte // local topic that the message was published to
-	topic    []byte // remote topic to send the message to
-	props    []byte // encoded MQTT properties
-	payload  []byte
-	retain   bool
-	key      uint64 // hash of the partition key
-	digest   int64  // see checkpointer
-	liveOnly bool   // the topic matches the connector's live_only setting
+	at      uint16 // index in the sender's ring buffer
+	token   partition.LeaseToken
+	offset  uint64
+	time    int64  // when it was stored, Unix milliseconds
+	expires int64  // in Unix milliseconds; 0 means never
+	from    []byte // local topic that the message was published to
+	topic   []byte // remote topic to send the message to
+	props   []byte // encoded MQTT properties
+	payload []byte
+	retain  bool
+	key     uint64 // hash of the partition key
+	digest  int64  // see checkpointer
+	// isRetriedAlone marks a suspect, which needs a request of its own. It is set before each send.
+	isRetriedAlone bool
+	liveOnly       bool // the topic matches the connector's live_only setting
 
 	done      bool // the message has a final result; guarded by the sender's mu
 	suspicion      // guarded by the sender's mu
@@ -160,8 +162,9 @@ type partitionSender struct {
 	// doublings is the number of large transfers that timed out. Each one doubles the timeout for
 	// large transfers, because the transfer may only have been slow: a proxy can hide its progress
 	// from the sender.
-	doublings int
-	down      bool // the connection counts as down until a message is accepted
+	doublings    int
+	isConcurrent bool // of the current sink; see trialConditions
+	down         bool // the connection counts as down until a message is accepted
 	// Messages that were acknowledged or expired but are not settled yet.
 	unsettled []partition.LeaseToken
 }
@@ -257,7 +260,7 @@ func (ps *partitionSender) load(m *outgoingMessage, stored *partition.Message, o
 	m.offset = offset
 	m.time = time
 	m.expires = stored.Expires
-	m.done = false
+	m.done, m.isRetriedAlone = false, false
 	m.suspicion = suspicion{}
 	ps.copyProperties(m, *stored)
 	m.payload = append(m.payload[:0], stored.Payload...)
@@ -536,6 +539,7 @@ func (ps *partitionSender) nextBatch(toSend []*outgoingMessage, expiredResults [
 	if d.isIsolating() {
 		for _, m := range ps.pickTrial(min(window, ps.pace.Burst()), bound) {
 			d.beginTrial(m)
+			m.isRetriedAlone = m.parked && d.phase == phaseSuspects
 			add(m)
 		}
 	}
@@ -550,6 +554,7 @@ func (ps *partitionSender) nextBatch(toSend []*outgoingMessage, expiredResults [
 		if ps.once != nil {
 			bound = min(bound, m.offset+maxWindow)
 		}
+		m.isRetriedAlone = false
 		add(m)
 	}
 	return toSend, expiredResults

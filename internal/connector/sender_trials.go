@@ -43,6 +43,7 @@ func (ps *partitionSender) pickTrial(window int, bound uint64) []*outgoingMessag
 		now: now, window: window, bound: bound, jitter: addJitter,
 		isScoutReady: hasMessages && ps.scout.isReady(ps.slot(ps.next-1).offset),
 		canScan:      ps.canScan(now),
+		isConcurrent: ps.isConcurrent && (ps.scout.message == nil || !ps.scout.message.inTrial),
 	})
 	switch next.action {
 	case trialSendScouted:

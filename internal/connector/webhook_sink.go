@@ -40,8 +40,9 @@ type webhookSink struct {
 	uploading int     // their payload bytes
 	// concurrency limits requests. It starts at one, grows with each success and halves with each
 	// failure, so that an endpoint that is down gets few requests.
-	concurrency int
-	failure     error // why no more requests start
+	concurrency       int
+	failure           error // why no more requests start
+	isSuspectsFailure bool  // failure is that of a message with isRetriedAlone
 }
 
 // rowWebhookSink is a webhookSink with a row format, for which an empty request writes nothing.
@@ -61,6 +62,9 @@ func (c *connector) openWebhook(_ context.Context, w *partitionSender) (sink, er
 	}
 	s := &webhookSink{webhookClient: h, w: w, failed: make(chan struct{}, 1), lanes: map[uint64]*lane{}, concurrency: 1}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
+	w.mu.Lock()
+	w.isConcurrent = true
+	w.mu.Unlock()
 	if c.o.Format != "" {
 		return rowWebhookSink{s}, nil
 	}
@@ -137,6 +141,11 @@ func (s *webhookSink) takeBatch() (lanes []*lane, list []*outgoingMessage, size 
 	}
 	for len(s.ready) > 0 && len(list) < limit && size < maxBatchBytes {
 		l := s.ready[0]
+		if l.messages[0].isRetriedAlone {
+			if limit = 1; len(list) > 0 {
+				break
+			}
+		}
 		s.ready = s.ready[1:]
 		l.messages = s.w.dropStale(l.messages)
 		if len(l.messages) == 0 {
@@ -156,8 +165,12 @@ func (s *webhookSink) complete(lanes []*lane, list []*outgoingMessage, err error
 	if err == nil {
 		s.concurrency = min(s.concurrency+1, cmp.Or(s.c.o.Concurrency, defaultConcurrency))
 		s.finish(lanes, list)
-	} else if s.failure == nil {
-		s.concurrency, s.failure = max(1, s.concurrency/2), s.classify(err, list)
+	} else if isSuspect := list[0].isRetriedAlone; s.failure == nil || s.isSuspectsFailure {
+		// The failure of another message puts the endpoint in doubt, and clears the suspect.
+		s.failure, s.isSuspectsFailure = s.classify(err, list), isSuspect
+		if !isSuspect {
+			s.concurrency = max(1, s.concurrency/2)
+		}
 	}
 	s.dispatch()
 	if s.failure != nil && s.requests == 0 {

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"time"
 )
 
 func TestWebhookSendsCredentialsAndHeaders(t *testing.T) {
@@ -57,4 +58,33 @@ func TestWebhookTellsOutageFromBadMessage(t *testing.T) {
 		return s.state().SetAside > 0
 	})
 	s.expectDelivery(e, 1)
+}
+
+func TestHungTopicDelaysOnlyItself(t *testing.T) {
+	var attempts, hanging, overlaps atomic.Int64
+	hook := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		_, _ = io.Copy(io.Discard, r.Body)
+		if !strings.HasSuffix(r.Header.Get("Mqtt-Topic"), "hung") {
+			overlaps.Store(max(overlaps.Load(), hanging.Load()))
+			return
+		}
+		attempt := attempts.Add(1)
+		time.Sleep(100 * time.Millisecond) // lets the requests that began with it finish
+		hanging.Store(attempt)
+		select {
+		case <-r.Context().Done():
+		case <-time.After(700 * time.Millisecond):
+		}
+		hanging.Store(0)
+		<-r.Context().Done()
+	}))
+	defer hook.Close()
+	s := startSite(t, "url="+hook.URL, "out=#", "timeout=1s")
+	s.publishNumbers(5, 1)
+	s.publish("hung", "x")
+	const firstTrial = 3 // the message is parked after two failures
+	waitUntil(t, "another topic is served during a retry", func() bool {
+		s.publishNumbers(1, 1)
+		return overlaps.Load() >= firstTrial
+	})
 }
