@@ -94,6 +94,11 @@ func (ps *partitionSender) handleFailedRequest(ctx context.Context, s sink, fail
 	ps.mu.Lock()
 	ps.rewind()
 	v := ps.diagnosis.recordFailedRequest(ps.view(), failure, time.Now())
+	// The experiments take many more timeouts, and nothing is delivered meanwhile.
+	if errors.Is(failure, errNoResponse) && ps.diagnosis.failures > 1 {
+		ps.down = true
+		ps.recordFailure(failure)
+	}
 	ps.mu.Unlock()
 	if v.deadLetter != nil {
 		ps.handleResults([]sendResult{{at: failure.messages[0].at, err: v.deadLetter}}, nil)

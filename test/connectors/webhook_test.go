@@ -88,3 +88,19 @@ func TestHungTopicDelaysOnlyItself(t *testing.T) {
 		return overlaps.Load() >= firstTrial
 	})
 }
+
+func TestHungWebhookIsWaiting(t *testing.T) {
+	var requests atomic.Int64
+	hook := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		_, _ = io.Copy(io.Discard, r.Body)
+		requests.Add(1)
+		<-r.Context().Done()
+	}))
+	defer hook.Close()
+	s := startSite(t, "url="+hook.URL, "out=#", "timeout=1s")
+	s.publishNumbers(20, 1)
+	waitUntil(t, "two requests have timed out", func() bool { return requests.Load() > 2 })
+	if d := s.state(); d.State != "waiting" {
+		t.Errorf("the connector is %s", d.State)
+	}
+}
