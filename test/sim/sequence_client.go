@@ -49,6 +49,7 @@ type scriptedSocket struct {
 	connection *model.Connection
 	requests   map[uint16]*model.Operation
 	withheld   []func()
+	batch      []byte            // unless nil, it collects what is sent
 	aliases    map[uint32]string // inbound
 	aliased    []string          // outbound topics, by alias minus 1
 	pings      []*model.Operation
@@ -60,7 +61,13 @@ type scriptedSocket struct {
 }
 
 // send must not block, because the caller holds sequenceRun.mu. The socket has no buffer limit.
-func (s *scriptedSocket) send(packet []byte) { _, _ = s.Write(packet) } // read reports a failure
+func (s *scriptedSocket) send(packet []byte) {
+	if s.batch != nil {
+		s.batch = append(s.batch, packet...)
+		return
+	}
+	_, _ = s.Write(packet) // read reports a failure
+}
 
 func (s *scriptedSocket) read() (wire.Packet, error) {
 	first, err := s.in.ReadByte()
@@ -142,6 +149,9 @@ func (c *scriptedClient) connect(s Step) {
 		r.abandoned = append(r.abandoned, old)
 	}
 	c.last, s.Connect.Client, s.Connect.Tenant = s, c.Name, c.Tenant
+	if !s.Connect.V311 {
+		s.Connect.Window = s.Window
+	}
 	connection := r.model.Connect(s.Connect)
 	retried := false
 	for i, end := s.Node, time.Now().Add(startTime); time.Now().Before(end); i++ {
@@ -300,9 +310,13 @@ func (c *scriptedClient) setResult(result model.Result) {
 	if s := c.socket; s != nil {
 		c.run.model.Withhold(s.connection, result == model.Withheld)
 		withheld := s.withheld
-		s.withheld = nil
+		s.withheld, s.batch = nil, []byte{}
 		for _, respond := range withheld {
 			respond()
+		}
+		batch := s.batch
+		if s.batch = nil; len(batch) > 0 {
+			s.send(batch)
 		}
 	}
 }

@@ -93,6 +93,9 @@ func generateSequence(seed uint64) *Plan {
 	if len(g.faults) > 0 && g.Nodes > 1 && g.has("retain") {
 		g.addRetainedUpdate()
 	}
+	if g.has("share") {
+		g.addWorkerScenes(pick(g.r, workerScenes...), pick(g.r, workerScenes...))
+	}
 	return p
 }
 

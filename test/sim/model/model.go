@@ -25,6 +25,7 @@ const (
 	RuleSession    = "session"
 	RuleLost       = "lost"
 	RuleGroup      = "group"
+	RuleFair       = "fair"
 	RuleUnexpected = "unexpected"
 	RuleOptions    = "options"
 	RuleTwice      = "twice"
@@ -57,6 +58,8 @@ type Broker struct {
 	open   []*Operation    // operations without an end
 	// commandAt is the latest time at which an operator's command was in progress.
 	commandAt time.Duration
+	closedAt  time.Duration // when a connection last ended
+	lost      []*Connection // those that have ended without a DISCONNECT
 
 	clients  []*client
 	sessions []*session

@@ -154,6 +154,7 @@ func (b *Broker) Receive(c *Connection, d Delivery) *Lease {
 		return nil
 	}
 	s, m := c.session, b.messages[i]
+	c.hasAcknowledged = c.hasAcknowledged || !c.withholds
 	if strings.HasPrefix(d.Topic, "$") {
 		return b.receiveFromQueue(c, m, d)
 	}
@@ -168,6 +169,7 @@ func (b *Broker) Receive(c *Connection, d Delivery) *Lease {
 		b.checkCopies(s, r)
 		b.checkOtherMembers(s, r)
 		b.checkOrder(s, r)
+		b.checkFairness(s, r)
 	}
 	s.received = append(s.received, r)
 	return nil
@@ -293,11 +295,10 @@ func (b *Broker) checkCopies(s *session, r *receipt) {
 // groupAtQoS2 returns the filter of the shared subscription that has certainly caused a delivery at
 // QoS 2, or "".
 func (r *receipt) groupAtQoS2() string {
-	isOther := func(sub Subscription) bool { return sub.Filter != r.shared[0].Filter }
-	if r.QoS < 2 || len(r.shared) == 0 || len(r.live)+len(r.replays) > 0 || slices.ContainsFunc(r.shared, isOther) {
+	if r.QoS < 2 {
 		return ""
 	}
-	return r.shared[0].Filter
+	return r.group()
 }
 
 // checkOtherMembers checks that a QoS 2 message reaches only one member of a group, also through
@@ -394,7 +395,8 @@ func (b *Broker) checkGroups() {
 					continue
 				}
 				checked = append(checked, filter)
-				if hasMember(filter, m.begin, (*session).lasts) && hasMember(filter, b.now(), (*session).isReceiving) {
+				isKept := hasMember(filter, m.begin, (*session).lasts) || b.hasBacklog(filter, m)
+				if isKept && hasMember(filter, b.now(), (*session).isReceiving) && !b.mayBeDeadLetter(filter, m) {
 					b.checkGroup(m, filter)
 				}
 			}
@@ -409,8 +411,8 @@ func (s *session) lasts() bool {
 	return !s.ended && (s.conn.isOpen() || isStored)
 }
 
-// checkGroup checks one message and a group that has had a member ever since; see guarantees.md,
-// "Shared subscriptions".
+// checkGroup checks one message and a group that has had a member or a backlog ever since; see
+// guarantees.md, "Shared subscriptions".
 func (b *Broker) checkGroup(m *Message, filter string) {
 	since := b.idleBefore(m.begin)
 	// While the group is steady, the broker knows which members are connected, and prefers them.
@@ -429,7 +431,7 @@ func (b *Broker) checkGroup(m *Message, filter string) {
 			return
 		}
 		awaitsKey = awaitsKey || b.HashesGroups && s.conn.isOpen() && s.conn.withholds
-		isSteady = isSteady && (s.conn.closed < since || len(options) == 1 && s.conn.isOpen() && s.conn.accepted < since)
+		isSteady = isSteady && (s.conn.closed < since || !slices.Contains(options, Subscription{}) && s.conn.isOpen() && s.conn.accepted < since)
 		mayEnd := s.ended || s.expiry.may(since, never, func(d time.Duration) bool { return d == 0 })
 		mayBeLost = mayBeLost || hasQoS(0) || mayEnd && (hasQoS(2) || b.hadFault(since))
 		// A QoS 2 message that was sent stays with its member, even if that has not read it.
@@ -446,7 +448,7 @@ func (b *Broker) checkGroup(m *Message, filter string) {
 	switch {
 	case received == 0 && !awaitsKey && (isSteady || !mayBeLost && !mayWait):
 		b.violate(RuleGroup, "no member of %s has received %s", filter, m.Payload)
-	case certain > 1 && isSteady && !m.wasResent():
+	case certain > 1 && (isSteady || !b.hadFault(since) && !m.isWill && b.hasBacklog(filter, m)) && !m.wasResent():
 		b.violate(RuleTwice, "%d members of %s have received %s", certain, filter, m.Payload)
 	}
 }

@@ -205,15 +205,19 @@ func (b *Broker) receiveFromQueue(c *Connection, m *Message, d Delivery) *Lease 
 		return nil
 	}
 	var g *consumerGroup // a client is in one group at most
+	var causes []string
 	for _, filter := range s.filters {
 		_, rest := splitShared(filter)
 		if matches(rest, d.Topic) && s.subscriptions[filter].may(b.idleBefore(min(m.begin, c.begin)), never, Subscription.exists) {
-			g = q.groupOf(s, filter)
+			g, causes = q.groupOf(s, filter), append(causes, filter)
 		}
 	}
 	if g == nil {
 		b.violate(RuleUnexpected, "%s receives %s on %s without a subscription", c.Client, m.Payload, d.Topic)
 		return nil
+	}
+	if len(causes) == 1 {
+		b.checkSuback(s, causes[0], m)
 	}
 	l := &Lease{position: at, message: m, group: g, conn: c, received: b.now()}
 	if g.reader == nil && !m.losesOptions && m.Delay > 0 && l.received < m.begin+m.Delay-expirySlack {

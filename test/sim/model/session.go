@@ -49,6 +49,7 @@ type Connect struct {
 	V311           bool
 	CleanStart     bool
 	Expiry         time.Duration
+	Window         int     // Receive Maximum; 0 means none
 	Will           Publish // the zero value means none
 }
 
@@ -63,6 +64,7 @@ type Connection struct {
 	ending                  Ending
 	withholds, isSettled    bool
 	hasWithheld             bool
+	hasAcknowledged         bool // it may have acknowledged a message
 	wasRetried              bool // an earlier attempt with the same will got no response
 }
 
@@ -165,6 +167,7 @@ func (s *session) inherit(candidates []*session) {
 
 // Withhold records whether the client withholds its acknowledgements from now on.
 func (b *Broker) Withhold(c *Connection, withholds bool) {
+	c.hasAcknowledged = c.hasAcknowledged || c.withholds && !withholds
 	c.withholds, c.hasWithheld = withholds, c.hasWithheld || withholds
 }
 
@@ -182,6 +185,9 @@ const (
 // Close records the end of a connection. Its unanswered requests have an unknown outcome.
 func (b *Broker) Close(c *Connection, how Ending) {
 	c.closed, c.ending = b.now(), how
+	if b.closedAt = c.closed; how != Disconnected {
+		b.lost = append(b.lost, c)
+	}
 	b.noteDeparture(c.session)
 	since := b.idleBefore(c.closed)
 	isCommandOpen := slices.ContainsFunc(b.open, func(op *Operation) bool { return op.conn == nil })
