@@ -13,13 +13,13 @@ import (
 // the same name form one bug.
 var modelFaults = []plantedFault{
 	{"workers: a backlog ends with its last subscription", queues + "backlog.go",
-		"	case expiry == 0:", "	case expiry >= 0:"},
+		"	case expiry == 0:", "	case expiry == 0 || PLANTED:"},
 	{"workers: a member that raises its QoS gets nothing until the backlog exists", broker + "subscribe.go",
-		"ok && !c.NeedsBacklog(old) {\n\t\t\tfrom.needsBacklog.Store(false)", "ok {\n\t\t\tfrom.needsBacklog.Store(c.NeedsBacklog(old))"},
+		"ok && !c.NeedsBacklog(old) {\n\t\t\tfrom.needsBacklog.Store(false)", "ok && (PLANTED || !c.NeedsBacklog(old)) {\n\t\t\tfrom.needsBacklog.Store(c.NeedsBacklog(old))"},
 	{"workers: a member leaves before its last acknowledgements are settled", broker + "queueing/backlog.go",
-		"w.all.b.Post(cs.client, (*finishingMember)(cs))", "cs.leaveIfFinished()"},
+		"w.all.b.Post(cs.client, (*finishingMember)(cs))", "if PLANTED { cs.leaveIfFinished() } else { w.all.b.Post(cs.client, (*finishingMember)(cs)) }"},
 	{"workers: a stored message precedes the SUBACK", broker + "queueing/deliver.go",
-		"case cs.awaitedSuback != 0:", "case false:"},
+		"case cs.awaitedSuback != 0:", "case !PLANTED && cs.awaitedSuback != 0:"},
 	{"a later publish overtakes a QoS 2 message", broker + "publish.go",
 		"if c.awaitsEarlierPublishes(", "if !PLANTED && c.awaitsEarlierPublishes("},
 	{replacedConnection, broker + "publish.go", "if client.hasFlag(takenOver) {", "if !PLANTED && client.hasFlag(takenOver) {"},
