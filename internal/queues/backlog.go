@@ -245,7 +245,7 @@ func (qs *Set) reviewBacklogs(ctx context.Context, names []string) {
 	}
 	var changing sync.WaitGroup
 	defer changing.Wait()
-	expiry := table.Configuration.Backlogs.Expiry.Milliseconds()
+	expiry := table.Configuration.Backlogs.Expiry
 	for i, name := range names {
 		if change := qs.planBacklogChange(table.FindQueue(name), counts[i], expiry); change != nil {
 			// After a failure, the backlog is in use again or the next review repeats the change.
@@ -297,7 +297,7 @@ func (qs *Set) DeleteBacklog(ctx context.Context, q *Queue) error {
 func (qs *Set) BacklogExpiry(name string) int64 {
 	table := qs.o.Replicas.Table()
 	if r := table.FindQueue(name); r != nil && r.AbandonedAt != 0 {
-		return max(r.AbandonedAt, qs.startedAt) + table.Configuration.Backlogs.Expiry.Milliseconds()
+		return max(r.AbandonedAt, qs.startedAt) + table.Configuration.Backlogs.Expiry
 	}
 	return 0
 }

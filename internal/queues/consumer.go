@@ -59,8 +59,8 @@ func (c *Consumer) AnnounceWindow() {
 	for number, i := range c.slots {
 		p := c.Queue.Partitions[number]
 		p.mu.Lock()
-		if i >= 0 && p.mu.slots[i].consumer == c && !p.mu.slots[i].leaving {
-			p.join(i)
+		if i >= 0 && p.mu.slots[i].consumer == c {
+			p.applyWindow(i)
 		}
 		p.mu.Unlock()
 	}

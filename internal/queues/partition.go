@@ -326,22 +326,23 @@ func (p *Partition) join(i int) (ok bool) {
 // changed.
 func (p *Partition) resizeWindows() {
 	p.mu.Lock()
-	if d := p.mu.dispatcher; d != nil {
-		for i := range p.mu.slots {
-			if s := &p.mu.slots[i]; s.member != nil && !s.leaving && !s.isRemote() {
-				d.Resize(s.member, s.consumer.Window())
-				d.Unblock(s.member)
-			}
-		}
-	} else {
-		for i := range p.mu.slots {
-			if !p.mu.slots[i].leaving {
-				p.remoteJoin(i)
-			}
-		}
+	for i := range p.mu.slots {
+		p.applyWindow(i)
 	}
 	p.mu.Unlock()
 	p.Wake()
+}
+
+// applyWindow passes the window of the consumer in slot i to the leader. The caller must hold p.mu.
+func (p *Partition) applyWindow(i int) {
+	switch s, d := &p.mu.slots[i], p.mu.dispatcher; {
+	case s.leaving:
+	case d == nil:
+		p.remoteJoin(i)
+	case s.member != nil && !s.isRemote():
+		d.Resize(s.member, s.consumer.Window())
+		d.Unblock(s.member)
+	}
 }
 
 // close shuts down the partition on this node after its queue was deleted, and returns the

@@ -20,6 +20,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/test/need"
+	"github.com/millrace-mq/millrace/test/wire"
 )
 
 const testTimeout = 30 * time.Second
@@ -73,6 +74,9 @@ func start(t *testing.T) string {
 	if err := c.Publish(ctx, &mqtt.Publish{QoS: 1, Topic: []byte("$queue/orders"), Payload: []byte("order 1")}); err != nil {
 		t.Fatal(err)
 	}
+	worker := wire.Dial(t, wire.TCP, node.Addr("mqtt").String(), wire.V311, "worker")
+	worker.Join(wire.Connect{ClientID: "worker"})
+	worker.Subscribe("$share/workers/jobs", 1)
 	return node.AdminAddr().String()
 }
 

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
@@ -63,15 +62,16 @@ type BacklogPolicy struct {
 	Strategy    string      `json:"strategy,omitempty"` // a value of mqtt.shared_strategy
 	// MaxDeliveries is queues.defaults.max_deliveries.
 	MaxDeliveries int `json:"max_deliveries,omitempty"`
-	// Expiry is how long a backlog outlives its last subscriber. With 0, it ends at once.
-	Expiry time.Duration `json:"expiry,omitempty"`
+	// Expiry is how long a backlog outlives its last subscriber, in milliseconds. With 0, it ends
+	// at once.
+	Expiry int64 `json:"expiry,omitempty"`
 }
 
 // BacklogPolicyOf returns the policy that a configuration sets.
 func BacklogPolicyOf(cfg *config.Config) BacklogPolicy {
 	return BacklogPolicy{
 		MaxBacklogs: cfg.Limits.MaxGroupBacklogs, MaxMessages: cfg.Limits.MaxGroupBacklogMessages, MaxBytes: cfg.Limits.MaxGroupBacklogBytes,
-		Strategy: string(cfg.MQTT.SharedStrategy), Expiry: cfg.Limits.GroupBacklogExpiry, MaxDeliveries: cfg.Queues.Defaults.MaxDeliveries,
+		Strategy: string(cfg.MQTT.SharedStrategy), Expiry: cfg.Limits.GroupBacklogExpiry.Milliseconds(), MaxDeliveries: cfg.Queues.Defaults.MaxDeliveries,
 	}
 }
 

@@ -31,7 +31,7 @@ export interface Overview {
   subscriptions: number
   retained_messages: number
   retained_bytes: number
-  queues: { count: number; messages: number; bytes: number; groups: number; group_messages: number }
+  queues: { count: number; messages: number; bytes: number }
   rates: Record<string, number>
   latency: { loops: number; disk: number }
   memory: { used: number; resident: number; limit: number }
@@ -72,7 +72,7 @@ export function OverviewPage({ route }: { route: Route }) {
         <Figure name="Messages out" note={byteRate(o.rates.bytes_out)}>{rate(o.rates.messages_out)}</Figure>
         <Figure name="Broker latency" note={`disk ${wait(o.latency.disk)}`}>{wait(o.latency.loops)}</Figure>
         <Figure name="Clients" note={`${brief(o.sessions)} sessions`}><a href={href(['clients'])}>{brief(o.clients)}</a></Figure>
-        <Figure name="Queue depth" note={`in ${brief(o.queues.count)} ${o.queues.count === 1 ? 'queue' : 'queues'}${o.queues.groups ? ` and ${brief(o.queues.groups)} ${o.queues.groups === 1 ? 'group' : 'groups'}` : ''}`}><a href={href([2 * o.queues.group_messages > o.queues.messages ? 'groups' : 'queues'])}>{brief(o.queues.messages)}</a></Figure>
+        <Figure name="Queue depth" note="in queues and groups"><a href={href([o.queues.count ? 'queues' : 'groups'])}>{brief(o.queues.messages)}</a></Figure>
         <Figure name="Memory" note={`heap ${bytes(o.memory.used)}, ${o.memory.limit ? `limit ${bytes(o.memory.limit)}` : 'no limit'}`}>{bytes(o.memory.resident || o.memory.used)}</Figure>
         <Figure name={whole ? 'Least free disk space' : 'Free disk space'} note={`minimum ${bytes(o.disk.min_free)}`} alarm={o.disk.full}>{bytes(o.disk.free)}</Figure>
       </Figures>
