@@ -163,6 +163,7 @@ type partitionSender struct {
 	// large transfers, because the transfer may only have been slow: a proxy can hide its progress
 	// from the sender.
 	doublings    int
+	sendsSingly  bool // the current sink has one message in each request
 	isConcurrent bool // of the current sink; see trialConditions
 	down         bool // the connection counts as down until a message is accepted
 	// Messages that were acknowledged or expired but are not settled yet.
@@ -543,7 +544,11 @@ func (ps *partitionSender) nextBatch(toSend []*outgoingMessage, expiredResults [
 			add(m)
 		}
 	}
-	for window = d.inFlightLimit(window); !d.isIsolating() && ps.sent < ps.next && ps.sent-ps.first < uint64(window) && len(toSend) < ps.pace.Burst(); ps.sent++ {
+	// The limit counts from the oldest message, which may hang. It only serves to split batches.
+	if !ps.sendsSingly {
+		window = d.inFlightLimit(window)
+	}
+	for ; !d.isIsolating() && ps.sent < ps.next && ps.sent-ps.first < uint64(window) && len(toSend) < ps.pace.Burst(); ps.sent++ {
 		m := ps.slot(ps.sent)
 		if m.offset >= bound {
 			break // wait for the PUBCOMP of an earlier message

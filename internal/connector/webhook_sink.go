@@ -63,7 +63,7 @@ func (c *connector) openWebhook(_ context.Context, w *partitionSender) (sink, er
 	s := &webhookSink{webhookClient: h, w: w, failed: make(chan struct{}, 1), lanes: map[uint64]*lane{}, concurrency: 1}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	w.mu.Lock()
-	w.isConcurrent = true
+	w.isConcurrent, w.sendsSingly = true, c.o.Format == "" && c.o.Batch <= 1
 	w.mu.Unlock()
 	if c.o.Format != "" {
 		return rowWebhookSink{s}, nil
