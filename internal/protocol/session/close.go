@@ -114,7 +114,7 @@ func (s *Session) Close(now int64, cause DisconnectCause) CloseResult {
 }
 
 // CloseWithGrace is like Close, but postpones the will by at least grace milliseconds if the
-// session lasts that long.
+// session lasts that long, or the node is shutting down.
 func (s *Session) CloseWithGrace(now int64, cause DisconnectCause, grace int64) CloseResult {
 	if s.state != online {
 		return CloseResult{}
@@ -125,7 +125,7 @@ func (s *Session) CloseWithGrace(now int64, cause DisconnectCause, grace int64) 
 		s.setExpiry(0)
 	}
 	s.setOfflineDeadlines(now)
-	if s.Persistent() {
+	if s.Persistent() || cause == ShuttingDown && grace > 0 {
 		s.PostponeWill(now + grace)
 	}
 	will, ends := s.Expire(now)

@@ -167,6 +167,17 @@ func TestReconnectStopsADelayedWill(t *testing.T) {
 	}
 }
 
+func TestShutdownPostponesTheWillWithoutAnExpiryInterval(t *testing.T) {
+	r := newRig(t)
+	r.connect(willOf(mqtt.V5, 0, 0))
+	if end := r.CloseWithGrace(r.now, ShuttingDown, 5000); end.Will != nil || end.Ends {
+		t.Errorf("the shutdown gives %+v", end)
+	}
+	if will, ends := r.Expire(r.now + 5000); will == nil || !ends {
+		t.Error("the will is not due after the grace period")
+	}
+}
+
 func TestEndReturnsDelayedWill(t *testing.T) {
 	r := newRig(t)
 	r.connect(willOf(mqtt.V5, 100, 50))
