@@ -136,9 +136,7 @@ func (c *Connection) publishAuthorized(w *Worker, packet *mqtt.Publish, in sessi
 	var capture QueueCapture
 	if w.queues != nil {
 		p.backlogBuffer = w.queues.MatchBacklogs(p.m, p.backlogBuffer[:0])
-		if p.backlogs = p.backlogBuffer; len(p.backlogs) > 0 && p.m.QoS == 0 {
-			p.m.Author = c.client.author(w.b, c)
-		}
+		p.backlogs = p.backlogBuffer
 		if capture, err = w.queues.Capture(p.m, p.backlogs, c.Publisher(), &packet.Properties); err != nil {
 			return c.rejectPublish(w, packet, in.Ticket, err)
 		}

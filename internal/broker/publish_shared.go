@@ -54,8 +54,8 @@ func ParseStrategy(name string) (ShareStrategy, error) {
 // member has no room.
 func (s ShareStrategy) IsHash() bool { return s == HashClient || s == HashTopic }
 
-// HasAffinity reports whether the choice of a member depends on earlier messages. A group's backlog
-// then chooses for QoS 0 messages too.
+// HasAffinity reports whether the choice of a member depends on earlier messages. The leader of a
+// group's backlog then chooses for QoS 0 messages too.
 func (s ShareStrategy) HasAffinity() bool { return s.IsHash() || s == Sticky }
 
 // SharedGroupKey identifies a shared subscription group by its name and topic filter.
@@ -351,6 +351,20 @@ func (w *Worker) reassignReturned(from *Client, left []session.ReturnedMessage) 
 		if t.Message != nil {
 			t.Message.Release()
 		}
+	}
+}
+
+// PassToOtherMember delivers a QoS 0 message to a member of the group of s other than its owner.
+// The caller must not hold a client's mutex.
+func (w *Worker) PassToOtherMember(s *session.Subscription, m *message.Message) {
+	c := owner(s)
+	c.mu.Lock()
+	source, ok := sharedSource(s)
+	c.mu.Unlock()
+	if ok {
+		p := w.Begin(m)
+		p.sender, p.avoid = senderGone, c
+		p.reassignToGroup(source)
 	}
 }
 

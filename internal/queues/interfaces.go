@@ -22,6 +22,8 @@ type DeliverySink interface {
 	// Deliver returns one of the partition.OfferResult values, or MessageExpired if the message has
 	// just expired.
 	Deliver(p *Partition, c *Consumer, d *partition.Delivery) partition.OfferResult
+	// DeliverTransient sends a QoS 0 message that is not stored; see Partition.DispatchTransient.
+	DeliverTransient(c *Consumer, m *partition.Message)
 	// Overdue is called when the lease of a message delivered to c is about to expire. It can
 	// extend the lease by returning a deadline later than the current time. Otherwise the lease
 	// ends, and the second result reports whether c had started processing the message. See

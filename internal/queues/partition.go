@@ -62,6 +62,7 @@ type Partition struct {
 		slots          []consumerSlot
 		free           []int // indexes of the unused entries in slots
 		used           int   // number of attached consumers
+		transient      transientMessages
 		tail           tailCache
 		read           readCache
 
@@ -461,6 +462,7 @@ func (p *Partition) Pump(now int64, out DeliverySink) (more bool) {
 	}
 	if d == nil || p.log == nil {
 		lost := p.remotePump(now, out)
+		p.pumpTransient(now, out)
 		p.mu.Unlock()
 		p.set.notifyLost(lost)
 		return false
@@ -470,6 +472,7 @@ func (p *Partition) Pump(now int64, out DeliverySink) (more bool) {
 	d.SetLag(p.set.clock.Lag())
 	more, err := d.Pump(now)
 	p.mu.out = nil
+	p.pumpTransient(now, out)
 	for _, t := range p.mu.lapsed {
 		d.Ack(t)
 	}

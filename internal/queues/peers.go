@@ -28,6 +28,9 @@ const (
 	// Ends a delivery. The body is the Raft term, the lease token, the Settlement and the
 	// consumer's reason code, as uvarints.
 	msgSettle = 18
+	// Asks for the dispatch of a transient message. Its key replaces the slot number, and the body
+	// is the output of appendDelivery.
+	msgDispatch = 19
 
 	// Messages from the leader to a consumer's node.
 
@@ -43,6 +46,8 @@ const (
 	// deliveries to that consumer. Once it has arrived, none of those deliveries is still in
 	// transit.
 	msgBarrier = 35
+	// Delivers a transient message. The body is the output of appendDelivery.
+	msgTransient = 36
 )
 
 // Kinds of query between nodes. The numbers missing from this list are used by package replicas.

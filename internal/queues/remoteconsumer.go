@@ -51,6 +51,8 @@ func (p *Partition) handleConsumerMessage(node uint64, kind byte, r *wire.Decode
 		if window, group, filter, name := int(r.Uvarint()), r.Text(), r.Text(), r.Text(); !r.Bad {
 			p.joinRemote(at, window, group, filter, name)
 		}
+	case msgDispatch:
+		p.handleDispatch(partition.KeyHash(at.number), r)
 	case msgLeave:
 		p.leaveRemote(at)
 	case msgSettle:

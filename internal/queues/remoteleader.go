@@ -54,7 +54,7 @@ type remoteFlowControl struct {
 
 // messageFromLeader is a message from the leader on another node to a consumer of this node.
 type messageFromLeader struct {
-	kind   byte // msgMessage, msgLeaseExpired or msgBarrier
+	kind   byte // msgMessage, msgTransient, msgLeaseExpired or msgBarrier
 	number uint64
 	term   uint64
 	last   bool // final delivery attempt: the message is dead-lettered if processing had begun
@@ -254,6 +254,8 @@ func (p *Partition) processInboxMessage(at int, a *messageFromLeader, now int64,
 	s, f := &p.mu.slots[at], &p.mu.remote
 	turn := &s.remote
 	switch {
+	case a.kind == msgTransient:
+		out.DeliverTransient(s.consumer, &a.Message)
 	case a.kind == msgBarrier:
 		turn.barrierReceived = turn.full
 		if turn.hasRoom {
@@ -354,6 +356,11 @@ func (p *Partition) handleLeaderMessage(node uint64, kind byte, r *wire.Decoder)
 			})
 		}
 		if len(f.inbox) == here {
+			f.inbox = append(f.inbox, a)
+		}
+	case msgTransient:
+		a.copyBody(r)
+		if readDelivery(r, &a.Delivery); !r.Bad {
 			f.inbox = append(f.inbox, a)
 		}
 	case msgBarrier:

@@ -168,6 +168,8 @@ func (r *rig) Deliver(p *queues.Partition, c *queues.Consumer, d *partition.Deli
 }
 
 // Overdue implements queues.DeliverySink.
+func (r *rig) DeliverTransient(*queues.Consumer, *partition.Message) {}
+
 func (r *rig) Overdue(_ *queues.Partition, _ *queues.Consumer, _ *partition.ExpiringLease, now int64) (int64, bool) {
 	return now, true
 }

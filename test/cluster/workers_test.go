@@ -1,6 +1,8 @@
 package cluster
 
 import (
+	"cmp"
+	"context"
 	"fmt"
 	"net/http"
 	"slices"
@@ -179,22 +181,42 @@ func TestPoisonMessageBecomesADeadLetter(t *testing.T) {
 func TestKeyHasOneMemberAtEveryQoS(t *testing.T) {
 	const keys = 12
 	for _, strategy := range []string{"hash_topic", "sticky"} {
-		g := groupRig{standalone(t, "mqtt.shared_strategy="+strategy), t, "jobs"}
-		members := []*wire.Conn{g.join(0, "a", 1, 3600, 100), g.join(0, "b", 1, 3600, 100), g.join(0, "c", 1, 3600, 100)}
-		publisher := g.joinClean(0, "publisher")
+		g := groupRig{start(t, 3, "mqtt.shared_strategy="+strategy), t, "jobs"}
+		members := []*wire.Conn{g.join(0, "a", 1, 3600, 100), g.join(1, "b", 1, 3600, 100), g.join(2, "c", 1, 3600, 100)}
+		g.awaitOutput(t, 0, "group list -o json", `"connected":3`)
+		publishers := []*wire.Conn{g.joinClean(0, "p0"), g.joinClean(1, "p1")}
 		for i := range 2 * keys {
-			publisher.Publish(wire.Publish{Topic: fmt.Sprint("jobs/", i/2), QoS: byte(i % 2)})
+			publishers[i/2%2].Publish(wire.Publish{Topic: fmt.Sprint("jobs/", i/2), QoS: byte(i % 2)})
 		}
-		g.awaitOutput(t, 0, "group list -o json", fmt.Sprintf(`"in_flight":%d,`, keys))
-		for _, c := range members {
-			c.Write(wire.Pingreq())
-			for p := c.Read(); p.Type == wire.PUBLISH; p = c.Read() {
-				if next := c.Read(); p.QoS() != 0 || next.Topic != p.Topic {
-					t.Fatalf("%s: a member receives %v and %v", strategy, p, next)
+		owners, received := map[string]*wire.Conn{}, 0
+		eventually(t, func(context.Context) error {
+			for _, c := range members {
+				c.Write(wire.Pingreq())
+				for p := c.Read(); p.Type == wire.PUBLISH; p = c.Read() {
+					if received++; cmp.Or(owners[p.Topic], c) != c {
+						t.Fatalf("%s: two members receive %s", strategy, p.Topic)
+					}
+					owners[p.Topic] = c
 				}
 			}
-		}
+			if received < 2*keys {
+				return fmt.Errorf("%d messages have arrived", received)
+			}
+			return nil
+		})
 	}
+}
+
+func TestQoS0MessagesDisplaceNothing(t *testing.T) {
+	g := groupRig{standalone(t, "mqtt.shared_strategy=hash_topic", "limits.max_group_backlog_messages=10"), t, "jobs"}
+	g.join(0, "worker", 1, 3600, 10).Leave()
+	g.publishNumbered(t, 0, g.name, 5)
+	sensor := g.joinClean(0, "sensor")
+	for range 20 {
+		sensor.Publish(wire.Publish{Topic: g.name, Payload: "reading"})
+	}
+	sensor.Publish(wire.Publish{Topic: g.name, Payload: "5", QoS: 1})
+	g.mustRun(t, 0, true, "group list -o json", `"depth":6,`, `"dropped":0`)
 }
 
 func TestPersistentMemberReceivesSysEvents(t *testing.T) {

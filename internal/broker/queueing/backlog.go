@@ -212,6 +212,25 @@ func (w *worker) deliverToMember(cs *consumer, p *queues.Partition, d *partition
 	return partition.Leased
 }
 
+// DeliverTransient implements queues.DeliverySink.
+func (w *worker) DeliverTransient(dc *queues.Consumer, stored *partition.Message) {
+	cs, m := dc.Owner.(*consumer), &w.shared
+	queues.ReadBacklogMessage(m, stored)
+	defer m.Return()
+	c := cs.client
+	c.Lock()
+	sub := cs.sub
+	accepts := c.Connection() != nil && !cs.isUnsubscribed && c.MayReceive(sub, m.Topic)
+	if accepts {
+		d := c.Session().Deliver(w.Turn().Now(), m, &sub.SubOptions, w.Ready(c))
+		w.Send(c, m, &d)
+	}
+	c.Unlock()
+	if !accepts {
+		w.PassToOtherMember(sub, m)
+	}
+}
+
 // lateClaim claims a message that was already sent, outside of its partition's lock.
 type lateClaim struct {
 	set           *queues.Set

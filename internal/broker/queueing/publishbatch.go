@@ -48,6 +48,11 @@ type publishBatch struct {
 // store adds a message to the batch for its partition. If the message has no partition key, one is
 // derived from the queue's settings.
 func (w *worker) store(q *queues.Queue, m *partition.Message, to broker.AckTarget) {
+	if m.QoS == 0 && q.IsBacklog() {
+		q.Partitions[0].DispatchTransient(m, w.Turn().Now())
+		w.Acknowledge(to, broker.PublishResult{})
+		return
+	}
 	if m.Key == 0 {
 		m.Key = q.KeyOf(m)
 		defer func() { m.Key = 0 }() // the next queue may derive a different key

@@ -268,6 +268,35 @@ func (d *Dispatcher) Leave(m *GroupMember) {
 	m.groupState = nil
 }
 
+// Choose returns the ID of the member for a message that is not stored. That is the member that has
+// the key, or else the one that got the previous message. ok is false if none is connected.
+func (d *Dispatcher) Choose(group string, key KeyHash) (id uint64, ok bool) {
+	c := d.findGroup(group)
+	if c == nil {
+		return 0, false
+	}
+	var m *GroupMember
+	if k := c.keys; k == nil {
+		if c.last == nil || c.last.Removed() || c.last.suspended {
+			c.last = nil
+			if i := slices.IndexFunc(c.members, func(m *GroupMember) bool { return !m.suspended }); i >= 0 {
+				c.last = c.members[i]
+			}
+		}
+		m = c.last
+	} else if n := k.lookup(key); n == 0 {
+		m = k.memberOf(key)
+	} else if s := k.at(n); s.leased > 0 && !s.holder.Removed() && !s.holder.suspended {
+		m = s.holder
+	} else {
+		m = k.ownerOf(s)
+	}
+	if m == nil {
+		return 0, false
+	}
+	return m.id, true
+}
+
 // Unblock resumes offering messages to a member for which Deliver returned NoRoom.
 func (d *Dispatcher) Unblock(m *GroupMember) {
 	m.blocked = false
