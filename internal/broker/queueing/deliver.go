@@ -24,6 +24,9 @@ func (w *worker) Deliver(p *queues.Partition, dc *queues.Consumer, d *partition.
 	c.Lock()
 	defer c.Unlock()
 	cs.takeReservedTurn(w, p)
+	if cs.leased == 0 && cs.isMember() && cs.window.restartIfIdle(w.Turn().Awake()) {
+		cs.updateMemberWindow()
+	}
 	switch {
 	case cs.awaitedSuback != 0:
 		return partition.NoRoom
@@ -180,10 +183,7 @@ func (c *consumer) Settling(oldest bool, now int64) {
 	}
 	if c.isMember() {
 		c.window.recordAck(now)
-		if n := c.chooseMemberWindow(); n != c.member.Window() {
-			c.member.SetWindow(n, true)
-			c.isResized.Store(true)
-		}
+		c.updateMemberWindow()
 	}
 	c.releaseSlot(g)
 }

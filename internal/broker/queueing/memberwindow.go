@@ -10,6 +10,8 @@ const (
 	// windowPeriod is the time in which acknowledgements are counted, in milliseconds. The window
 	// holds the messages of two periods.
 	windowPeriod = 1000
+	// batchTime is the time within which the acknowledgements of one batch arrive, in milliseconds.
+	batchTime = 100
 )
 
 // memberWindow counts a member's recent acknowledgements. A period begins with the first one after
@@ -17,14 +19,33 @@ const (
 type memberWindow struct {
 	periodEnd         int64
 	previous, current int
+	beforeIdle        int // the count that restartIfIdle has discarded
 }
 
 // recordAck counts an acknowledgement at the time now, in milliseconds.
 func (w *memberWindow) recordAck(now int64) {
 	if now >= w.periodEnd {
-		*w = memberWindow{periodEnd: now + windowPeriod, previous: w.current}
+		if w.current > 0 { // it applies only to the first period after a restart
+			w.beforeIdle = 0
+		}
+		w.periodEnd, w.previous, w.current = now+windowPeriod, w.current, 0
 	}
 	w.current++
+	// A member that acknowledges in batches need not double its window again after each pause.
+	if w.current >= initialMemberWindow && now-(w.periodEnd-windowPeriod) <= batchTime {
+		w.previous = max(w.previous, w.beforeIdle)
+	}
+}
+
+// restartIfIdle returns to the first window, and reports true, if a member without messages in
+// flight has acknowledged none for a period. Its next jobs may be far slower than the last ones.
+func (w *memberWindow) restartIfIdle(now int64) bool {
+	count := max(w.previous, w.current)
+	if count == 0 || now < w.periodEnd+windowPeriod {
+		return false
+	}
+	*w = memberWindow{beforeIdle: count}
+	return true
 }
 
 // size returns the window, which is at least initial and at most limit. It changes in steps of a
@@ -45,4 +66,13 @@ func (c *consumer) chooseMemberWindow() int {
 		return s.Window()
 	}
 	return c.window.size(max(initialMemberWindow, c.all.set.Policy().Defaults.Prefetch), s.Window())
+}
+
+// updateMemberWindow applies a change of the member's window. Its backlog learns of that with the
+// next acknowledgement. The caller must hold the client's mutex.
+func (c *consumer) updateMemberWindow() {
+	if n := c.chooseMemberWindow(); n != c.member.Window() {
+		c.member.SetWindow(n, true)
+		c.isResized.Store(true)
+	}
 }

@@ -23,3 +23,22 @@ func TestMemberWindowFollowsAcknowledgements(t *testing.T) {
 		t.Errorf("the window is %d at five messages per second", got)
 	}
 }
+
+func TestMemberWindowRestartsAfterIdleTime(t *testing.T) {
+	const limit = 1024
+	for gap, want := range map[int64]int{0: limit, 1000: initialMemberWindow} {
+		var w memberWindow
+		for range 600 {
+			w.recordAck(0)
+		}
+		if w.restartIfIdle(windowPeriod) || !w.restartIfIdle(20_000) || w.size(initialMemberWindow, limit) != initialMemberWindow {
+			t.Fatalf("after a pause, the state is %+v", w)
+		}
+		for i := range int64(initialMemberWindow) {
+			w.recordAck(30_000 + i*gap)
+		}
+		if got := w.size(initialMemberWindow, limit); got != want {
+			t.Errorf("the window is %d with a gap of %d ms", got, gap)
+		}
+	}
+}
