@@ -144,6 +144,12 @@ func TestChangesAskUnlessTheyAreHarmless(t *testing.T) {
 	}
 	no.mustRun(t, 0, false, "config apply --yes "+w.write("empty.yaml", "# a failed template\n"), "is empty")
 	no.mustRun(t, 0, false, "config set --confirm-risks "+orders+"max_depth=1 "+orders+"overflow=drop_oldest", "drops 2 messages of orders; pass --yes")
+	worker := no.joinPersistent(0, "worker", 3600)
+	worker.Subscribe("$share/workers/jobs", 1)
+	worker.Unsubscribe("$share/workers/jobs")
+	no.publishNumbered(t, 0, "jobs", 3)
+	no.awaitOutput(t, 0, "group list -o json", `"expires"`)
+	no.mustRun(t, 0, false, "config set --confirm-risks limits.group_backlog_expiry=2s", "3 messages of $share/workers/jobs", "pass --yes")
 	no.mustRun(t, 0, true, "config unset --confirm-risks connectors.copy", "applied version 3")
 }
 

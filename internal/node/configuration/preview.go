@@ -124,6 +124,12 @@ func (s *VersionStore) ListLosses(p *Proposal) (losses []string, err error) {
 		} else if catalog.IsBacklog(old.Name) {
 			q = s.Queues.FindBacklog(old.Name)
 		}
+		isSooner := next.Configuration.Backlogs.Expiry < p.From.table.Configuration.Backlogs.Expiry
+		if isSooner && old.AbandonedAt != 0 && q != nil {
+			if n := q.Partitions[0].Status().Depth; n > 0 {
+				losses = append(losses, fmt.Sprintf("shortens the time for which %s of %s wait for a subscriber", countMessages(n), old.Name))
+			}
+		}
 		switch {
 		case r == old || q == nil:
 		case old.Name != catalog.History:
