@@ -209,7 +209,7 @@ func (a *api) edit(current *configuration.State, c *ConfigChange) (next configur
 		next = own.Clone()
 	case c.Rollback != nil:
 		old, found := current.FindVersion(*c.Rollback)
-		if !found {
+		if !found || *c.Rollback == 0 && !current.Version.IsStandalone { // a cluster begins at 1
 			return next, NotFound("version %d of the settings is not kept; to list the versions, run `millrace config history`", *c.Rollback)
 		}
 		next = old
@@ -438,6 +438,9 @@ func (a *api) exportConfig(_ context.Context, in *struct {
 	content, found := current.FindVersion(out.Version)
 	if !found {
 		return out, NotFound("version %d of the settings is not kept", out.Version)
+	}
+	if out.Version == current.Version.Number { // with the files of a standalone node
+		content = current.Content
 	}
 	var text bytes.Buffer
 	fmt.Fprintf(&text, "# Version %d of the cluster settings\n", out.Version)
