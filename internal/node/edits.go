@@ -3,6 +3,9 @@ package node
 import (
 	"encoding/json"
 	"maps"
+	"os"
+	"slices"
+	"time"
 
 	"github.com/millrace-mq/millrace/internal/node/admin"
 	"github.com/millrace-mq/millrace/internal/node/configuration"
@@ -33,7 +36,7 @@ func (n *Node) reviewEdits(own *configuration.Own, ignoresEdits bool) {
 			n.log.Warn("failed to read the record of this node's configuration", "error", err)
 		}
 	}
-	unapplied, next := n.baseline.Compare(own, n.settings.Read(own).Content, ignoresEdits)
+	unapplied, next := n.markRewrittenFiles(own).Compare(own, n.settings.Read(own).Content, ignoresEdits)
 	if n.isBaselineUnsaved || !maps.Equal(next, n.baseline) {
 		text, _ := json.Marshal(next) // cannot fail for strings
 		err := n.store.Dir.Write(datadir.BaselineFile, string(text)+"\n")
@@ -47,6 +50,26 @@ func (n *Node) reviewEdits(own *configuration.Own, ignoresEdits bool) {
 			s.Invalid = secrets.Mask(own.Problem().Error())
 		}
 	})
+}
+
+// markRewrittenFiles returns the baseline without the password file and the ACL rules if those were
+// written since the last review. Their content may have changed and changed back, for example when
+// a user that the cluster has is removed from a copy. The caller must hold n.reload.
+func (n *Node) markRewrittenFiles(own *configuration.Own) configuration.Baseline {
+	baseline, times := maps.Clone(n.baseline), map[string]time.Time{}
+	for key, f := range own.Files {
+		info, err := os.Stat(f.Name)
+		if err != nil {
+			continue
+		}
+		last, isKnown := n.accessFileTimes[key]
+		times[key] = info.ModTime()
+		if isKnown && !last.Equal(times[key]) && !slices.Contains(n.status.Load().Unapplied, key) && baseline.IsUnchanged(own, key) {
+			delete(baseline, key)
+		}
+	}
+	n.accessFileTimes = times
+	return baseline
 }
 
 // reviewFile reads the node's own configuration, and calls reviewEdits. An operator who applies a

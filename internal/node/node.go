@@ -169,6 +169,7 @@ type Node struct {
 	isServing         bool                   // the listeners are open
 	failedVersion     uint64                 // the last cluster settings that could not be applied
 	baseline          configuration.Baseline // nil until it is read
+	accessFileTimes   map[string]time.Time   // see markRewrittenFiles
 	isBaselineUnsaved bool
 
 	becameUnavailable chan struct{} // wakes watchDocuments

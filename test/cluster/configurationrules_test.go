@@ -182,6 +182,31 @@ func TestEditsThatAreNotInEffectAreReported(t *testing.T) {
 	no.mustRun(t, 2, true, "reload")
 }
 
+// The node never sees its file with the user that the cluster has.
+func TestRewrittenPasswordFileIsAnEdit(t *testing.T) {
+	w := newWorkspace(t)
+	w.write("users", passwordLines("anna"))
+	no, _ := w.start(3, "access: {users: DIR/users}\n")
+	before, err := os.ReadFile(filepath.Join(w.dir, "users"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	no.mustRun(t, 0, false, "config rollback --yes", "version 0")
+	no.mustRun(t, 0, true, "config set --yes access.users="+w.write("more", passwordLines("anna", "ben")))
+	no.mustRun(t, 0, true, "reload --all")
+	w.write("users", string(before))
+	no.mustRun(t, 1, false, "reload", "not applied: access.users")
+	no.mustRun(t, 1, true, "reload --ignore-edits")
+	no.mustRun(t, 1, true, "reload")
+}
+
+func TestStandaloneExportHasItsOwnFiles(t *testing.T) {
+	w := newWorkspace(t)
+	w.write("users", passwordLines("anna"))
+	no, _ := w.start(1, "access: {users: DIR/users}\n")
+	no.mustRun(t, 0, true, "config export", "file_contents:", "anna:")
+}
+
 func TestStandaloneFileOutranksApply(t *testing.T) {
 	w := newWorkspace(t)
 	no, file := w.start(1, "limits: {max_inflight: 100}\n")

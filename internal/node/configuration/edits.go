@@ -24,6 +24,9 @@ func (c Content) digest(key string) string {
 	return hex.EncodeToString(sum[:8])
 }
 
+// IsUnchanged reports whether own has the value of a key that was last in effect.
+func (b Baseline) IsUnchanged(own *Own, key string) bool { return b[key] == own.digest(key) }
+
 // Compare returns the sorted keys that were edited in own and differ from the current settings. It
 // also returns the next baseline, and does not modify b. If ignoresEdits is true, all of own counts
 // as outdated.
