@@ -359,7 +359,7 @@ func TestDiskUseFollowsPendingMessages(t *testing.T) {
 // last node is down for a part of that. It returns the size of the largest directory.
 func flowPastPending(t *testing.T, n, keepEvery int, limit int64) (used int64) {
 	const size, count, window = 50_000, 40_000, 200
-	c := startWith(t, n, func(*process.Node) {}, "queues.defaults.partitions=1")
+	c := startWith(t, n, func(*process.Node) {}, "queues.defaults.partitions=1", "queues.defaults.prefetch=1000", "queues.defaults.lease=1h")
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
 	defer cancel()
 	isKept := func(number int) bool { return keepEvery > 0 && number%keepEvery == 0 }
