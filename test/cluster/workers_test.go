@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/node/admin"
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/test/tier"
 	"github.com/millrace-mq/millrace/test/wire"
@@ -227,25 +228,50 @@ func TestPersistentMemberReceivesSysEvents(t *testing.T) {
 	member.Expect(wire.PUBLISH)
 }
 
-// The slow member needs longer for its messages than a handover waits for a queue.
+// The slow member needs longer for its messages than a handover waits for a queue. Its session is
+// on the node that is not drained, and the leaders of its groups are spread over all nodes.
 func TestDrainKeepsKeysInOrder(t *testing.T) {
 	tier.SkipInGate(t, "waits for a slow member")
-	const total = 25
-	g := groupRig{start(t, 3, "mqtt.shared_strategy=hash_topic"), t, "jobs"}
-	for node := range 2 {
-		member := g.join(2, "slow", 1, 3600, total)
-		g.publishNumbered(t, 2, g.name, total)
-		var held []wire.Packet
-		for range total {
-			held = append(held, member.Expect(wire.PUBLISH))
+	const groups, total = 3, 30
+	no := start(t, 3, "mqtt.shared_strategy=hash_topic")
+	g := groupRig{no, t, "jobs"}
+	var member *wire.Conn
+	attempt := 0
+	eventually(t, func(ctx context.Context) error {
+		attempt++
+		id := fmt.Sprint("slow", attempt)
+		member = wire.Dial(t, wire.TCP, no.addr(0), wire.V5, id)
+		member.Join(wire.Connect{ClientID: id, Props: []wire.Prop{wire.Num(wire.ReceiveMaximum, total), wire.Num(wire.SessionExpiry, 3600)}})
+		var client admin.Client
+		if err := get(ctx, "http://"+no.admin[0]+"/api/v1/clients/"+id, &client); err != nil || client.Node != "n1" {
+			return fmt.Errorf("the session is on %q: %v", client.Node, err)
 		}
-		g.callAPI(within(t), 2, http.MethodPut, fmt.Sprintf("/api/v1/cluster/nodes/%d/drain", node+1), "")
-		for _, p := range held {
-			time.Sleep(100 * time.Millisecond)
-			member.Acknowledge(p)
+		return nil
+	})
+	for i := range groups {
+		member.Subscribe(fmt.Sprint("$share/workers/jobs/", i), 1)
+	}
+	publisher := g.joinClean(0, "publisher")
+	var held []wire.Packet
+	for i := range total {
+		publisher.Publish(wire.Publish{Topic: fmt.Sprint("jobs/", i%groups), QoS: 1})
+		held = append(held, member.Expect(wire.PUBLISH))
+	}
+	var cluster admin.Cluster
+	if err := get(within(t), "http://"+no.admin[0]+"/api/v1/cluster", &cluster); err != nil {
+		t.Fatal(err)
+	}
+	for _, n := range cluster.Nodes {
+		if n.Name != "n1" {
+			g.callAPI(within(t), 0, http.MethodPut, fmt.Sprintf("/api/v1/cluster/nodes/%d/drain", n.Number), "")
 		}
-		g.joinClean(2, "publisher").Publish(wire.Publish{Topic: g.name, Payload: "new", QoS: 1})
-		member.Deliver(g.name, "new")
-		member.Leave()
+	}
+	for _, p := range held {
+		time.Sleep(100 * time.Millisecond)
+		member.Acknowledge(p)
+	}
+	for i := range groups {
+		publisher.Publish(wire.Publish{Topic: fmt.Sprint("jobs/", i), Payload: "new", QoS: 1})
+		member.Deliver(fmt.Sprint("jobs/", i), "new")
 	}
 }
