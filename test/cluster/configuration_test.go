@@ -261,7 +261,7 @@ func TestConnectorsChangeInOneStep(t *testing.T) {
 	// The queue of a connector that is rolled back keeps its messages, and captures no more.
 	set(2, "connectors.copy.paused=true")
 	no.publishNumbered(t, 0, "a", 3)
-	no.mustRun(t, 0, true, "config rollback --confirm-risks 0")
+	no.mustRun(t, 0, true, "config rollback --confirm-risks 1")
 	no.publishNumbered(t, 1, "a", 3)
 	no.awaitOutput(t, 2, "queue show connector.copy -o json", `"messages":3`)
 }
