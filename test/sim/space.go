@@ -135,6 +135,7 @@ func planFills(seed uint64) *Plan {
 // fillSettings leave the disk as the only limit. storage.min_free has its default for
 // smallCapacity.
 var fillSettings = []string{
+	"limits.group_backlog_expiry=1s",
 	"storage.min_free=8MiB", "limits.max_queued_bytes=1GiB", "queues.auto_create=true", "queues.defaults.max_deliveries=0",
 	"queues.defaults.partitions=2", "queues.defaults.lease=1h",
 }

@@ -54,7 +54,7 @@ var plantedFaults = []plantedFault{
 	{"space: tables are only compacted by new writes", "internal/store/sessionstore/compact.go",
 		"shards := s.listWasteful(isFull); len(shards) > 0", "shards := s.listWasteful(isFull); len(shards) < 0"},
 	{"space: a pending message keeps all later ones", "internal/queues/relocate.go",
-		"if !isWork || live == 0", "if isWork || live == 0"},
+		"if !isWork || live == 0", "if !isWork || live >= 0"},
 	{"race: a retained message skips a subscription that its node does not know yet", broker + "peers.go",
 		"false, to.Unmatched", "false, 0"},
 	{"race: a late will replaces a newer retained message", broker + "publish_route.go",
