@@ -107,14 +107,13 @@ func OpenStore(o StoreOptions) (*Store, error) {
 	po.EventListener = s.writeFailure.eventListener(func() { s.hasNewTables.Store(true) })
 	po.FS.(*retryFS).beforeTable = s.writeFailure.awaitTurn
 	po.EventListener.DataCorruption = s.newCorruptionHandler(o.OnCorruption)
-	// Pebble's default scheduler checks ten times a second whether the compaction concurrency limit
-	// has risen, which wakes an idle node. Polling is unnecessary here: the limit is constant, and
-	// each compaction starts the next one when it finishes.
-	po.Experimental.CompactionScheduler = pebble.NewConcurrencyLimitSchedulerWithNoPeriodicGrantingForTest()
+	scheduler := newCompactionScheduler()
+	po.Experimental.CompactionScheduler = scheduler
 	db, err := pebble.Open(o.Dir, po)
 	if err != nil {
 		return nil, fmt.Errorf("session store: failed to open the database: %w", classifyOpenError(err))
 	}
+	scheduler.start()
 	s.db = db
 	s.fs = po.FS
 	s.dir = o.Dir
