@@ -1,7 +1,9 @@
 package broker
 
 import (
+	"crypto/rand"
 	"errors"
+	"strings"
 
 	"github.com/millrace-mq/millrace/internal/access"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
@@ -166,6 +168,24 @@ func (c *Client) findReach(s *subscription, filter string) (session.FilterPermis
 		return session.ReachSome, nil
 	}
 	return reach, nil
+}
+
+// unnamedLevel is a topic level that no ACL rule names, so that only a wildcard matches it.
+var unnamedLevel = rand.Text()
+
+// exampleTopics turns a filter into a topic that a rule matches only if it has the same wildcards.
+var exampleTopics = strings.NewReplacer("+", unnamedLevel, "#", strings.Repeat(unnamedLevel+"/", 7)+unnamedLevel)
+
+var errBacklogTooWide = &mqtt.Error{Code: mqtt.NotAuthorized, Reason: "this subscription would store all messages of its filter for the group, but no ACL rule allows the whole filter; subscribe to a narrower filter, or widen the rule"}
+
+// authorizeBacklog returns an error if the shared subscription s would create a backlog, and the
+// client may read only a corner of filter. Rules that deny parts of an allowed filter do not count.
+// The caller must hold c.mu.
+func (b *Broker) authorizeBacklog(c *Client, s *subscription, filter string) error {
+	if b.queues == nil || !c.NeedsBacklog(s) || c.MayReceive(s, []byte(exampleTopics.Replace(filter))) || b.queues.HasBacklog(s.Filter) {
+		return nil
+	}
+	return errBacklogTooWide
 }
 
 // MayConsume returns an error if the client may not subscribe to a queue or a stream. filter does

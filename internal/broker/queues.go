@@ -26,6 +26,8 @@ type Queues interface {
 	// AddMember gives the shared subscription s a consumer for its group's backlog. Unless it is
 	// restored, WorkerQueues.JoinGroup must follow. The caller must hold the client's mutex.
 	AddMember(c *Client, s *session.Subscription, isRestored bool)
+	// HasBacklog reports whether the group of a shared subscription's filter has a backlog.
+	HasBacklog(filter string) bool
 	// StoreInBacklog stores m in the backlog of the named group, and reports whether there is one.
 	// If so, it calls begin, and later passes the outcome to its result, on any goroutine. Unless
 	// the publisher would resend m, it retries after a failure.

@@ -157,6 +157,9 @@ func (c *Connection) subscribe(w *Worker, s *subscription, publishProps mqtt.Use
 	if err == nil && rewindOf(s) != nil {
 		err = client.admitReplay(rest)
 	}
+	if err == nil && group != "" {
+		err = w.b.authorizeBacklog(client, s, rest)
+	}
 	if err == nil {
 		err = w.b.Tenants.admitSubscription(client, s.Filter, 0)
 	}

@@ -260,6 +260,35 @@ func TestExpiredBacklogIsReported(t *testing.T) {
 	g.mustRun(t, 0, false, "group purge --yes "+g.filter(), "no shared subscription group")
 }
 
+// A backlog stores all messages of its filter, so a client that may read only a corner of the
+// filter must not create one. It may join one that exists.
+func TestBacklogNeedsARuleForItsWholeFilter(t *testing.T) {
+	g := groupRig{standalone(t), t, "fleet"}
+	const rules = `rules:\n  - {clients: backend, allow: all}\n  - {allow: all, topics: [\"fleet/%c/#\", fleet/+/status]}\n`
+	g.callAPI(within(t), 0, http.MethodPost, "/api/v1/config", `{"confirm_risks": true, "set": {"access.rules": "rules.yaml"}, "rules": "`+rules+`"}`)
+	connect := func(id string) *wire.Conn {
+		c := wire.Dial(t, wire.TCP, g.addr(0), wire.V5, id)
+		c.Join(wire.Connect{ClientID: id, Props: []wire.Prop{wire.Num(wire.SessionExpiry, 3600)}})
+		return c
+	}
+	device, backend := connect("device"), connect("backend")
+	const refused = byte(mqtt.NotAuthorized)
+	for _, step := range []struct {
+		client    *wire.Conn
+		filter    string
+		qos, want byte
+	}{
+		{device, "fleet/#", 1, refused}, {device, "fleet/+/+", 1, refused}, {device, "fleet/+/data", 2, refused},
+		{device, "fleet/device/#", 1, 1}, {device, "fleet/+/status", 1, 1}, {device, "fleet/+/#", 0, 0},
+		{backend, "fleet/#", 1, 1}, {device, "fleet/#", 1, 1},
+	} {
+		step.client.Write(wire.Subscribe(wire.V5, step.client.ID(), []wire.Sub{{Filter: "$share/g/" + step.filter, Options: step.qos}}))
+		if code := step.client.Await(wire.SUBACK).Codes[0]; code != step.want {
+			t.Errorf("%s with QoS %d gets %#x, want %#x", step.filter, step.qos, code, step.want)
+		}
+	}
+}
+
 func TestTooManyBacklogs(t *testing.T) {
 	g := groupRig{standalone(t, "limits.max_group_backlogs=1"), t, "jobs"}
 	c := g.join(0, "worker", 1, 3600, 10)

@@ -153,6 +153,9 @@ func (w *worker) MatchBacklogs(m *message.Message, dst []*queues.Queue) []*queue
 	return w.all.set.MatchBacklogs(m.Topic, &w.matches, dst)
 }
 
+// HasBacklog implements broker.Queues.
+func (q *Queues) HasBacklog(filter string) bool { return q.set.FindBacklog(filter) != nil }
+
 // StoreInBacklog implements broker.Queues.
 func (q *Queues) StoreInBacklog(name string, m *message.Message, isResent bool, begin func() (done func(isStored bool))) bool {
 	backlog := q.set.FindBacklog(name)
