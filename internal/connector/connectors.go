@@ -58,6 +58,9 @@ func Queue(k *config.Connector, defaults config.Queue) config.Queue {
 	q.Paused = k.Paused
 	q.Retention = "work"
 	q.Dispatch = "shared"
+	if keyShare(k) > 0 {
+		q.Dispatch = "key_ordered"
+	}
 	q.MaxDeliveries = 0
 	q.MaxMessageSize = 0
 	q.GroupExpiry = 0 // keep the backlog no matter how long the connector is down

@@ -134,6 +134,7 @@ type endpointRecord struct {
 type bufferView struct {
 	ring        []*outgoingMessage
 	first, next uint64 // see partitionSender
+	endOffset   uint64 // see partitionSender
 	isFull      bool
 	scouted     *outgoingMessage // the scout's message, or nil
 }
@@ -210,7 +211,7 @@ func (d *diagnosis) endTrial(m *outgoingMessage) {
 func (d *diagnosis) recordAccepted(b bufferView, m *outgoingMessage) {
 	e := &d.endpoint
 	e.acceptedTotal++
-	e.controlledBelow = max(e.controlledBelow, b.slot(b.next-1).offset+1, m.offset)
+	e.controlledBelow = max(e.controlledBelow, b.endOffset, m.offset)
 	delete(e.convicted, m.key)
 	if d.isIsolating() {
 		e.deadLetterBudget = min(e.deadLetterBudget+deadLettersPerControl, maxSentAhead)

@@ -18,7 +18,7 @@ type diagnosisRun struct {
 
 // newDiagnosisRun buffers one message for each letter of keys.
 func newDiagnosisRun(keys string) *diagnosisRun {
-	r := &diagnosisRun{now: time.Unix(1, 0), b: bufferView{next: uint64(len(keys))}}
+	r := &diagnosisRun{now: time.Unix(1, 0), b: bufferView{next: uint64(len(keys)), endOffset: uint64(len(keys))}}
 	for i, key := range keys {
 		r.b.ring = append(r.b.ring, &outgoingMessage{offset: uint64(i), key: uint64(key)})
 	}

@@ -35,7 +35,7 @@ type sink interface {
 
 // outgoingMessage is a copy of a queued message that is waiting to be sent or acknowledged.
 type outgoingMessage struct {
-	at      uint16 // index in the sender's ring buffer
+	at      uint16 // index in partitionSender.messages
 	token   partition.LeaseToken
 	offset  uint64
 	time    int64  // when it was stored, Unix milliseconds
@@ -50,6 +50,9 @@ type outgoingMessage struct {
 	// isRetriedAlone marks a suspect, which needs a request of its own. It is set before each send.
 	isRetriedAlone bool
 	liveOnly       bool // the topic matches the connector's live_only setting
+
+	isInKeyShare bool // counted by keyShares
+	keyBytes     int  // the size that keyShares has counted
 
 	done      bool // the message has a final result; guarded by the sender's mu
 	suspicion      // guarded by the sender's mu
@@ -143,7 +146,10 @@ type partitionSender struct {
 
 	mu                sync.Mutex
 	ring              []*outgoingMessage // mu guards ring and the fields below
+	messages          []*outgoingMessage // those of ring, at an index that closeGaps does not change
 	first, next, sent uint64
+	endOffset         uint64 // exceeds the offsets of all buffered messages
+	shares            keyShares
 	bytes             int
 	rowBytes          int // the part of bytes that transformations have added
 	// tenure identifies the leadership period (Partition.Tenure) in which the buffered messages
@@ -173,6 +179,10 @@ type partitionSender struct {
 func newPartitionSender(from *sourceQueue, consumer *queues.Consumer, p *queues.Partition) *partitionSender {
 	w := &partitionSender{connectionKeeper: newConnectionKeeper(from.c, p, "outbound"), from: from, consumer: consumer, pace: newRateLimiter(from.c.o.Rate)}
 	w.ring = make([]*outgoingMessage, from.c.bufferSize())
+	w.messages = make([]*outgoingMessage, len(w.ring))
+	if from.isOwnQueue() {
+		w.shares.limit = keyShare(&from.c.o)
+	}
 	w.opener = from.c.driver.newOpener(w)
 	w.checkpoints, _ = w.opener.(checkpointer)
 	if w.checkpoints == nil {
@@ -237,13 +247,18 @@ func (ps *partitionSender) deliver(d *partition.Delivery) partition.OfferResult 
 	m := ps.ring[at]
 	if m == nil {
 		m = &outgoingMessage{at: uint16(at)}
-		ps.ring[at] = m
+		ps.ring[at], ps.messages[at] = m, m
 	}
 	m.token = d.Token
 	if !ps.load(m, &d.Message, d.Offset, d.Time) {
 		return ps.from.handleUnrouted(ps.p, d)
 	}
+	if !ps.shares.admit(m, d.Message.Key) {
+		ps.release(m)
+		return partition.NoRoomForKey
+	}
 	ps.next++
+	ps.endOffset = max(ps.endOffset, d.Offset+1)
 	if ps.next-ps.sent == 1 || ps.next-ps.sent == maxWindow/2 || ps.diagnosis.isIsolating() {
 		ps.signalWake()
 	}
@@ -544,7 +559,7 @@ func (ps *partitionSender) nextBatch(toSend []*outgoingMessage, expiredResults [
 			add(m)
 		}
 	}
-	// The limit counts from the oldest message, which may hang. It only serves to split batches.
+	// The limit serves to split batches, and a message that hangs would use it up.
 	if !ps.sendsSingly {
 		window = d.inFlightLimit(window)
 	}
@@ -599,7 +614,7 @@ func (ps *partitionSender) handleResults(list []sendResult, onSettled func()) {
 	}
 	var rejected []queues.Rejection
 	ps.mu.Lock()
-	had := len(ps.unsettled)
+	had, keyWantsMore := len(ps.unsettled), false
 	ps.lastActivity = time.Now()
 	for _, a := range list {
 		switch m := ps.byIndex(a.at); {
@@ -608,10 +623,15 @@ func (ps *partitionSender) handleResults(list []sendResult, onSettled func()) {
 			ps.recordScoutResult(a)
 		default:
 			ps.recordResult(m, a)
+			keyWantsMore = ps.shares.remove(m) || keyWantsMore
 			if a.err != nil {
 				rejected = append(rejected, queues.Rejection{Token: m.token, Detail: a.err.Error()})
 			}
 		}
+	}
+	isByKey := keyShare(&ps.c.o) > 0
+	if isByKey {
+		ps.closeGaps()
 	}
 	// Advance past all finished messages, including any acknowledged out of order on an earlier
 	// connection.
@@ -619,7 +639,8 @@ func (ps *partitionSender) handleResults(list []sendResult, onSettled func()) {
 		ps.releaseFirst()
 	}
 	ps.sent = max(ps.sent, ps.first)
-	room := ps.fullAt > 0 && ps.next-ps.first <= ps.capacity()/2 && ps.bytes <= ps.fullAt/2
+	// Stuck keys can keep the buffer more than half full.
+	room := ps.fullAt > 0 && (isByKey || ps.next-ps.first <= ps.capacity()/2 && ps.bytes <= ps.fullAt/2)
 	if room {
 		ps.fullAt = 0
 	}
@@ -636,11 +657,11 @@ func (ps *partitionSender) handleResults(list []sendResult, onSettled func()) {
 		ps.c.deadLettered.Add(int64(len(rejected)))
 		ps.p.RejectAll(rejected)
 	}
-	if room {
+	if room || keyWantsMore {
 		ps.consumer.NotifyRoom(ps.p)
 	}
 	switch {
-	case onSettled != nil || has >= maxWindow/2:
+	case onSettled != nil || has >= maxWindow/2 || keyWantsMore:
 		ps.settle(onSettled)
 	case had == 0 && has > 0:
 		time.AfterFunc(ackBatchDelay, func() { ps.settle(nil) })
@@ -739,7 +760,7 @@ func (ps *partitionSender) discardBuffer(tenure uint64) {
 	}
 	ps.tenure = tenure
 	ps.sent = ps.next
-	ps.fullAt = 0
+	ps.fullAt, ps.endOffset, ps.shares.used = 0, 0, nil
 	ps.releaseScout()
 	ps.diagnosis.reset()
 	ps.scout = scout{}

@@ -20,6 +20,7 @@ type scout struct {
 	scanAt   time.Time
 
 	next      uint64          // offset at which the scan continues
+	from      uint64          // lowest offset that the scan may send
 	skipped   map[uint64]bool // keys of the unsent messages below next
 	hasFailed bool            // one of those messages was skipped because it failed
 	isAtEnd   bool            // a scan has reached the end of the queue since the last restart
@@ -69,12 +70,11 @@ func (ps *partitionSender) findScout() bool {
 		return false
 	}
 	s.isWanted = false
-	end := uint64(0)
-	for i := ps.first; i < ps.next; i++ {
-		end = max(end, ps.slot(i).offset+1)
-	}
-	if s.next <= end {
-		s.next, s.skipped = end, map[uint64]bool{}
+	if end := ps.endOffset; s.next == 0 || s.next <= end && s.from != end {
+		s.next, s.from, s.skipped = end, end, map[uint64]bool{}
+		if ps.shares.limit > 0 { // the queue may hold back older messages of any key
+			s.next = 0
+		}
 		s.isAtEnd = false
 	} else if m := s.message; m != nil && !m.done {
 		s.skipped[m.key], s.hasFailed = true, true
@@ -112,6 +112,9 @@ func (ps *partitionSender) loadScout(list []queues.StoredMessage) bool {
 		if k.Settled || s.sentAhead[k.Offset] || k.Message.NotBefore > now || ps.from.isOnlyForAliases(&k.Message) ||
 			!ps.load(m, &k.Message, k.Offset, k.Time) {
 			continue
+		}
+		if k.Offset < s.from {
+			s.skipped[m.key] = true
 		}
 		if !s.skipped[m.key] && !ps.c.isStale(m, now, ps.connectedAt.Load()) {
 			s.message, s.isTaken = m, false
@@ -151,5 +154,5 @@ func (ps *partitionSender) byIndex(at uint16) *outgoingMessage {
 	if uint64(at) == ps.capacity() {
 		return ps.scout.message
 	}
-	return ps.slot(uint64(at))
+	return ps.messages[at]
 }

@@ -113,7 +113,9 @@ func (ps *partitionSender) deferRest(rest []*outgoingMessage, late bool) bool {
 		return false
 	}
 	if !ps.diagnosis.isIsolating() {
-		ps.sent = ps.first + (uint64(rest[0].at)+ps.capacity()-ps.first%ps.capacity())%ps.capacity()
+		for ps.sent = ps.first; ps.sent < ps.next && ps.slot(ps.sent) != rest[0]; {
+			ps.sent++
+		}
 	}
 	for _, m := range rest {
 		ps.diagnosis.endTrial(m)

@@ -28,7 +28,7 @@ func (ps *partitionSender) quietPeriod() time.Duration {
 
 // view returns the buffer for the diagnosis. The caller must hold mu while it uses the result.
 func (ps *partitionSender) view() bufferView {
-	return bufferView{ring: ps.ring, first: ps.first, next: ps.next, isFull: ps.isFull(), scouted: ps.scout.message}
+	return bufferView{ring: ps.ring, first: ps.first, next: ps.next, endOffset: ps.endOffset, isFull: ps.isFull(), scouted: ps.scout.message}
 }
 
 // pickTrial carries out the next step of the diagnosis, and returns the messages to send. All
@@ -41,7 +41,7 @@ func (ps *partitionSender) pickTrial(window int, bound uint64) []*outgoingMessag
 	}
 	next := ps.diagnosis.nextTrial(ps.view(), trialConditions{
 		now: now, window: window, bound: bound, jitter: addJitter,
-		isScoutReady: hasMessages && ps.scout.isReady(ps.slot(ps.next-1).offset),
+		isScoutReady: hasMessages && ps.scout.isReady(ps.endOffset-1),
 		canScan:      ps.canScan(now),
 		isConcurrent: ps.isConcurrent && (ps.scout.message == nil || !ps.scout.message.inTrial),
 	})

@@ -10,6 +10,7 @@ func init() {
 	kinds[config.KindWebhook] = kind{
 		newDriver:        func(c *connector) driver { return &webhookDriver{c: c} },
 		rowFormat:        webhookRowFormat,
+		bufferSize:       func(o *config.Connector) int { return max(maxWindow, 4*keyShare(o)) },
 		triesEachAddress: true,
 	}
 }

@@ -71,7 +71,7 @@ func (c *connector) openWebhook(_ context.Context, w *partitionSender) (sink, er
 	return s, nil
 }
 
-func (s *webhookSink) window() int            { return maxWindow }
+func (s *webhookSink) window() int            { return s.c.bufferSize() }
 func (s *webhookSink) meter() trafficFunc     { return nil }
 func (s *webhookSink) ended() <-chan struct{} { return s.failed }
 

@@ -153,11 +153,12 @@ const (
 // about two seconds of work, unless they have set a larger Receive Maximum.
 const maxYieldTime = 15 * time.Second
 
-// Yield implements replicas.PartitionMachine. The next leader of a backlog with a hash strategy
-// divides the keys anew, so that waits for as long as the messages in flight become fewer.
+// Yield implements replicas.PartitionMachine. It stops dispatch, and gives consumers a short time
+// to settle their messages. The next leader of a backlog with a hash strategy assigns the keys
+// anew. For such a backlog, Yield therefore keeps waiting while settlements arrive.
 func (p *Partition) Yield() {
 	began, fewest := time.Now(), math.MaxInt
-	awaitsKeys := p.queue.limits.Load().Dispatch == partition.KeyPipelined
+	awaitsKeys := p.queue.IsBacklog() && p.queue.limits.Load().Dispatch == partition.KeyPipelined
 	for limit := began.Add(settleTimeout); time.Now().Before(limit); time.Sleep(settlePollInterval) {
 		p.mu.Lock()
 		d := p.mu.dispatcher

@@ -89,6 +89,39 @@ func TestHungTopicDelaysOnlyItself(t *testing.T) {
 	})
 }
 
+// The request for one topic never ends, and that topic has more messages than a sender buffers.
+func TestBacklogOfHungTopicDelaysNoOtherTopic(t *testing.T) {
+	const hung, others = 1500, 2500
+	for _, batch := range []string{"batch=0", "batch=10"} {
+		t.Run(batch, func(t *testing.T) {
+			var hanging atomic.Int64
+			recovered := make(chan struct{})
+			hook := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+				body, _ := io.ReadAll(r.Body)
+				if strings.Contains(string(body), "hangs") {
+					hanging.Add(1)
+					select {
+					case <-r.Context().Done():
+					case <-recovered:
+					}
+				}
+			}))
+			t.Cleanup(hook.Close)
+			s := startSite(t, "url="+hook.URL, "out=#", "timeout=10m", batch)
+			s.publishNumbers(1, 1)
+			waitUntil(t, "the webhook works", func() bool { return s.state().Sent == 1 })
+			for range hung {
+				s.publish("hung", "hangs")
+			}
+			waitUntil(t, "a request hangs", func() bool { return hanging.Load() > 0 })
+			s.publishNumbers(others, 5)
+			waitUntil(t, "the other topics are sent", func() bool { return s.state().Sent == 1+others })
+			close(recovered)
+			waitUntil(t, "the hung topic is sent", func() bool { return s.state().Sent == 1+others+hung })
+		})
+	}
+}
+
 func TestHungWebhookIsWaiting(t *testing.T) {
 	var requests atomic.Int64
 	hook := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {

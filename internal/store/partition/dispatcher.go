@@ -31,6 +31,9 @@ const (
 	Excluded
 	// Denied means that the member may not receive the message; see Dispatcher.Deny.
 	Denied
+	// NoRoomForKey is like NoRoom, but applies only to the message's key, and ends when a lease of
+	// that key ends. It equals NoRoom if the key has no lease, or the dispatch mode tracks no keys.
+	NoRoomForKey
 )
 
 // Delivery is a message that is offered to a group member.
@@ -135,8 +138,8 @@ type DispatchSink interface {
 	DeadLetter(l *DeadLetter)
 }
 
-// pumpBudget is the maximum number of messages that one Pump call examines.
 const (
+	// pumpBudget is the maximum number of messages that one Pump call examines.
 	pumpBudget = 4096
 
 	// maxWaiting is the maximum number of messages that wait for a backoff or a delivery delay.

@@ -194,7 +194,7 @@ func (d *Dispatcher) serveRunnableKey(c *groupDispatchState, m *GroupMember, now
 }
 
 // offer offers the message in Dispatcher.delivery to member m through the sink, and handles the
-// result. If the member has no capacity, offer marks it as blocked and returns false.
+// result. If the member has no capacity, offer marks it or the key as blocked and returns false.
 func (d *Dispatcher) offer(c *groupDispatchState, m *GroupMember, it pendingDelivery, time, now int64, key uint32) bool {
 	if f, ok := c.inheritedFailures[it.offset]; ok {
 		it.count = f.count
@@ -218,7 +218,12 @@ func (d *Dispatcher) offer(c *groupDispatchState, m *GroupMember, it pendingDeli
 	if verdict == Unroutable && c.deadLetterHolder.leased >= maxPendingDeadLetters {
 		verdict, c.throttled = NoRoom, true
 	}
-	if verdict == NoRoom {
+	if verdict == NoRoomForKey && key != 0 && c.keys.at(key).leased > 0 {
+		d.leases.put(n)
+		c.keys.at(key).isFull = true
+		return false
+	}
+	if verdict == NoRoom || verdict == NoRoomForKey {
 		d.leases.put(n)
 		m.blocked = true
 		c.update(m)

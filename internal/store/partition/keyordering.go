@@ -45,6 +45,7 @@ type keyState struct {
 	holder      *GroupMember // the member that has them
 	substitute  *GroupMember // replaces the owner of the key's slot, unless nil; see moveKey
 	mode        keyPhase
+	isFull      bool // the holder has answered NoRoomForKey since a lease last ended
 }
 
 // parkedMessages stores the nodes of every key's linked list of parked messages.
@@ -158,12 +159,13 @@ func (k *keyOrderedDispatch) unpark(n uint32) {
 
 // mayLease reports whether the messages that a key has in flight allow another one.
 func (k *keyOrderedDispatch) mayLease(s *keyState) bool {
-	return s.leased == 0 || k.isPipelined && s.holder == k.ownerOf(s)
+	return s.leased == 0 || k.isPipelined && s.holder == k.ownerOf(s) && !s.isFull
 }
 
 // endLease is called when a message of key number n is no longer in flight.
 func (k *keyOrderedDispatch) endLease(n uint32) {
 	k.at(n).leased--
+	k.at(n).isFull = false
 	k.advance(n)
 }
 

@@ -1,0 +1,93 @@
+package connector
+
+import (
+	"github.com/millrace-mq/millrace/internal/config"
+	"github.com/millrace-mq/millrace/internal/store/partition"
+)
+
+// A webhook sends its keys independently of each other, so one key can be slow or stuck. Such a key
+// must not use up the sender's buffer. It gets only a share, and its other messages wait in the
+// queue. The messages that are finished behind it leave the buffer at once.
+
+const (
+	// minKeyShare lets about defaultConcurrency keys fill their shares of maxWindow.
+	minKeyShare = 16
+	maxKeyBytes = 2 * maxBatchBytes
+)
+
+// keyShare returns the number of messages with the same key that a sender buffers, or 0 for no
+// limit. A database takes rows of many keys in each request, so no single key gets stuck.
+func keyShare(o *config.Connector) int {
+	if o.Kind() != config.KindWebhook || o.Format != "" {
+		return 0
+	}
+	return min(max(minKeyShare, 2*o.Batch), maxWindow)
+}
+
+// keyShares counts the unfinished messages of each key in a sender's buffer. The sender's mu guards
+// it. The zero value limits nothing.
+type keyShares struct {
+	limit int // see keyShare
+	used  map[uint64]keyUsage
+}
+
+type keyUsage struct {
+	messages, bytes int
+	isWaiting       bool // the queue holds back a message of the key
+}
+
+// admit counts m, unless its key has used up its share. stored is the key that the queue knows. It
+// differs if partition_key has changed, and the queue then cannot hold back the right messages.
+func (s *keyShares) admit(m *outgoingMessage, stored partition.KeyHash) bool {
+	if m.isInKeyShare = s.limit > 0 && stored != 0 && uint64(stored) == m.key; !m.isInKeyShare {
+		return true
+	}
+	if s.used == nil {
+		s.used = map[uint64]keyUsage{}
+	}
+	u := s.used[m.key]
+	if u.messages >= s.limit || u.bytes >= maxKeyBytes {
+		u.isWaiting = true
+		s.used[m.key] = u
+		return false
+	}
+	m.keyBytes = m.size()
+	u.messages++
+	u.bytes += m.keyBytes
+	s.used[m.key] = u
+	return true
+}
+
+// remove stops counting m. It reports whether the queue should now deliver more messages of its
+// key.
+func (s *keyShares) remove(m *outgoingMessage) (wantsMore bool) {
+	if !m.isInKeyShare {
+		return false
+	}
+	u := s.used[m.key]
+	u.messages--
+	u.bytes -= m.keyBytes
+	if u.isWaiting && u.messages <= s.limit/2 && u.bytes <= maxKeyBytes/2 {
+		u.isWaiting, wantsMore = false, true
+	}
+	if s.used[m.key] = u; u.messages == 0 {
+		delete(s.used, m.key)
+	}
+	return wantsMore
+}
+
+// closeGaps moves the finished messages to the front of the buffer, where they are released. The
+// others keep their order. The caller must hold mu.
+func (ps *partitionSender) closeGaps() {
+	to, sent := ps.next, ps.sent
+	for i := ps.next; i > ps.first; i-- {
+		switch m := ps.slot(i - 1); {
+		case !m.done:
+			to--
+			ps.ring[(i-1)%ps.capacity()], ps.ring[to%ps.capacity()] = ps.slot(to), m
+		case i > ps.sent: // sent in a trial; the messages before it move up
+			sent++
+		}
+	}
+	ps.sent = sent
+}
