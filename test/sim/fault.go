@@ -281,12 +281,20 @@ func (w *World) setLinkFault(f *Fault, begins bool) {
 	} else {
 		delete(w.active, f)
 	}
+	w.updatePaths()
+}
+
+// updatePaths applies the link faults in progress. The caller holds mu once the nodes run.
+func (w *World) updatePaths() {
 	for i, a := range w.nodes {
 		for j, b := range w.nodes {
 			if i == j {
 				continue
 			}
 			s := pathState{delay: usualDelay}
+			if l := w.plan.Liveness; l != nil {
+				s.delay, s.jitter = l.RoundTrip/2, l.RoundTrip/20
+			}
 			for f := range w.active {
 				f.applyToPath(i, j, &s)
 			}

@@ -68,6 +68,10 @@ const (
 	// ruleSpace: without further writes, the files of a node shrink to three times its live data
 	// plus spaceAllowance within reclaimTime. A node whose disk was full then accepts publishes.
 	ruleSpace = "space"
+	// ruleWait: a client of a healthy node gets each response by livenessRun.deadline.
+	ruleWait = "wait"
+	// ruleWork: the frames between nodes and the log entries stay within a bound for each request.
+	ruleWork = "work"
 )
 
 // checkAnswers checks ruleAnswer. It is called answerTime after the last fault.

@@ -33,6 +33,7 @@ type pathState struct {
 	cut     bool
 	largest int           // larger packets are blocked, in bytes; 0 means no limit
 	delay   time.Duration // latency of each packet
+	jitter  time.Duration // the most that a packet adds to delay
 	since   time.Time     // when the path was cut; maintained by Net.set
 	loss    float64       // fraction of packets that are lost and must be retransmitted
 }
@@ -108,6 +109,9 @@ func (n *Net) transitTime(w networkPath, size int) (time.Duration, bool) {
 		return 0, false
 	}
 	d := s.delay
+	if s.jitter > 0 {
+		d += time.Duration(n.rng.Int64N(int64(s.jitter)))
+	}
 	for s.loss > 0 && n.rng.Float64() < s.loss {
 		d += retransmitDelay
 	}

@@ -20,6 +20,8 @@ type Plan struct {
 	Sequence *Sequence
 	// Fills, if there are any, replace the clients and faults, and run on small disks.
 	Fills []Fill
+	// Liveness, if it is not nil, replaces the clients and faults.
+	Liveness *Liveness
 
 	History     bool // enables message history
 	HistoryRate int  // history.max_rate in bytes per second; 0 means the default
@@ -90,6 +92,9 @@ func Make(seed uint64) *Plan {
 	}
 	if seed >= firstSequenceSeed {
 		return generateSequence(seed)
+	}
+	if seed >= firstLivenessSeed {
+		return planLiveness(seed)
 	}
 	if seed >= firstSpaceSeed {
 		return planFills(seed)
@@ -174,6 +179,7 @@ const (
 	firstAccessSeed          = 90_000_000
 	firstRaceSeed            = 100_000_000
 	firstSpaceSeed           = 110_000_000
+	firstLivenessSeed        = 120_000_000
 	firstSequenceSeed        = 200_000_000
 	firstFileSeed            = 300_000_000
 )
@@ -291,6 +297,9 @@ func (p *Plan) String() string {
 	}
 	for _, f := range p.Fills {
 		fmt.Fprintf(&b, "            %s\n", formatFields(f))
+	}
+	if p.Liveness != nil {
+		fmt.Fprintf(&b, "            %+v\n", *p.Liveness)
 	}
 	if p.Sequence != nil {
 		b.WriteString(p.Sequence.String())

@@ -80,6 +80,9 @@ func (p *Plan) Run(log *slog.Logger) *RunReport {
 	for _, m := range w.nodes {
 		m.all, m.plan = w.nodes, p
 	}
+	if p.Liveness != nil {
+		w.updatePaths()
+	}
 	w.forEachNode(w.start)
 	w.logEvent("", "%d nodes are ready", p.Nodes)
 	w.createUsers()
@@ -87,6 +90,8 @@ func (p *Plan) Run(log *slog.Logger) *RunReport {
 	var awaitClients func()
 	if p.Sequence != nil {
 		awaitClients = w.runSequence()
+	} else if p.Liveness != nil {
+		awaitClients = w.runLiveness()
 	} else if len(p.Fills) > 0 {
 		awaitClients = w.runFills()
 	} else {
