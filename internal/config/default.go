@@ -70,7 +70,7 @@ func Default() *Config {
 		},
 		Quotas:     map[string]Quota{},
 		Connectors: map[string]Connector{},
-		Cluster:    Cluster{Join: []string{}},
+		Cluster:    Cluster{Join: []string{}, FailureTimeout: 150 * time.Millisecond},
 		Sessions:   Sessions{Durable: true},
 		Storage:    Storage{ScrubInterval: 24 * time.Hour, ScrubRate: 8 * MiB},
 		Queues: Queues{

@@ -26,7 +26,8 @@
 //
 // A link fails as a whole. It closes when any of its connections closes, when sent data is not
 // acknowledged for two seconds (stalldetector.go), or after 150 ms without a heartbeat. Time during
-// which this node was paused does not count toward the heartbeat timeout. That timeout grows if
+// which this node was paused does not count toward the heartbeat timeout. That timeout grows by
+// two round trips (roundtrip.go). It also grows if
 // recent heartbeats arrived late, or if the peer reports that it sent heartbeats late. A closed
 // link is always reported as NodeDown, even if a new link replaces it at once, because messages may
 // have been lost.

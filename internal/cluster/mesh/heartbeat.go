@@ -74,7 +74,7 @@ func (l *link) tick(late byte) {
 		s.beats = 0
 	} else {
 		s.beats++
-		if s.beats > pace.threshold() {
+		if s.beats > l.peer.missableBeats(l.peer.roundTrip.get()) {
 			pace.markTimedOut()
 			l.end("silence")
 		}

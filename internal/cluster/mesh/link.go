@@ -1,6 +1,7 @@
 package mesh
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"maps"
@@ -8,6 +9,7 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+	"time"
 )
 
 // Kinds of frames on a link's forFrames connection.
@@ -15,6 +17,8 @@ const (
 	frameMessage = 1 // Raft group number as a uvarint, followed by a raftpb.Message
 	framePost    = 2 // a message for the MessageHandler
 	frameLogEnd  = 3 // the end of the sender's log; see LogEnd.append
+	framePing    = 4 // the sender's time as a uvarint
+	framePong    = 5 // the body of a framePing
 	// maxFrame is the maximum frame size in bytes. It exceeds the largest log entry plus its
 	// overhead.
 	maxFrame = 64 << 20
@@ -24,6 +28,8 @@ const (
 type link struct {
 	id             uint64
 	peer           *peer
+	createdAt      time.Time
+	firstRoundTrip time.Duration                  // measured by confirm
 	via            uint64                         // node that relays this link; 0 for a direct link
 	conns          map[connectionPurpose]net.Conn // read-only once the link is complete
 	frames         *writeQueue                    // send queue of the forFrames connection
@@ -39,7 +45,7 @@ type link struct {
 }
 
 func newLink(p *peer, id, over uint64) *link {
-	l := &link{id: id, peer: p, via: over, conns: map[connectionPurpose]net.Conn{}, frames: newWriteQueue(), ended: make(chan struct{})}
+	l := &link{id: id, peer: p, createdAt: time.Now(), via: over, conns: map[connectionPurpose]net.Conn{}, frames: newWriteQueue(), ended: make(chan struct{})}
 	l.frames.prefix = l.logEndFrame
 	return l
 }
@@ -82,6 +88,7 @@ func (l *link) end(why string) {
 func (l *link) run() {
 	p := l.peer
 	l.beats = p.mesh.beats.register(socketOf(l.conns[forBeats]))
+	p.roundTrip.record(l.firstRoundTrip, true)
 	p.linkUp(l)
 	var all sync.WaitGroup
 	each := func(serve func() error) {
@@ -94,6 +101,7 @@ func (l *link) run() {
 	each(l.read)
 	each(func() error { return l.write(forFrames, l.frames) })
 	each(l.readHeartbeats)
+	each(l.ping)
 	each(func() error { return watchForStall(l.ended, slices.Collect(maps.Values(l.conns))...) })
 	for _, c := range p.mesh.streams {
 		s := &Stream{l, newWriteQueue()}
@@ -105,11 +113,12 @@ func (l *link) run() {
 	case <-p.ctx.Done():
 		l.end("the peer was removed from the cluster, or this node is stopping")
 	}
+	p.recordLinkEnd(l)
 	p.linkDown(l)
 	_ = l.Close()
 	all.Wait()
 	if p.ctx.Err() == nil {
-		p.mesh.o.Log.Warn("lost the connection to another node", "node", p.number, "name", p.name, "reason", l.endReason)
+		p.mesh.o.Log.Warn("lost the connection to another node", "node", p.number, "name", p.name, "reason", l.endReason, "round_trip", p.roundTrip.get().Round(time.Microsecond))
 	}
 }
 
@@ -191,6 +200,10 @@ func (l *link) handleFrame(f *frameReader, kind byte, body []byte) error {
 		p.mesh.groups.Receive(p.number, group, m)
 	case framePost:
 		p.mesh.messages.HandleMessage(p.number, body)
+	case framePing:
+		l.send(framePong, bytes.Clone(body))
+	case framePong:
+		l.handlePong(body)
 	case frameLogEnd:
 		return p.mesh.o.RollbackDetector.recordPeerEnd(p.number, body)
 	default:

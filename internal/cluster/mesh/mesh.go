@@ -78,6 +78,8 @@ type Options struct {
 	// OnRemoved, if not nil, is called once when a peer reports that this node was removed from the
 	// cluster. The mesh has no links from then on.
 	OnRemoved func()
+	// FailureTimeout raises the shortest silence after which a link is closed, which is 150 ms.
+	FailureTimeout time.Duration
 	// MaxQueuedBytes limits the bytes queued for sending to one node; 0 means 64 MiB.
 	MaxQueuedBytes int
 }

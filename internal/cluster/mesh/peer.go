@@ -1,6 +1,7 @@
 package mesh
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -16,15 +17,16 @@ import (
 
 // peer holds the connection state for one other node.
 type peer struct {
-	mesh     *Mesh
-	number   uint64
-	name     string
-	folder   string
-	ctx      context.Context // canceled when the peer is removed or the mesh is closed
-	cancel   context.CancelFunc
-	link     atomic.Pointer[link] // nil while the node is down; written with receiveMu held
-	detector failureDetector
-	level    atomic.Int64 // highest feature level that the peer supports
+	mesh      *Mesh
+	number    uint64
+	name      string
+	folder    string
+	ctx       context.Context // canceled when the peer is removed or the mesh is closed
+	cancel    context.CancelFunc
+	link      atomic.Pointer[link] // nil while the node is down; written with receiveMu held
+	detector  failureDetector
+	roundTrip roundTripMeter
+	level     atomic.Int64 // highest feature level that the peer supports
 	// rollbackLogged is true once a warning has been logged that the peer's data directory is
 	// outdated.
 	rollbackLogged atomic.Bool
@@ -42,10 +44,11 @@ type peer struct {
 	observedAddress string
 	// pendingLinks holds incoming links that still lack some of their connections, oldest first. It
 	// is guarded by mu.
-	pendingLinks []*link
-	downSince    time.Time     // when the link went down; zero while it is up; guarded by mu
-	found        chan struct{} // signaled when the peer is rediscovered, to redial without delay
-	snapshots    chan struct{}
+	pendingLinks            []*link
+	directFlaps, relayFlaps flapCounter   // guarded by mu
+	downSince               time.Time     // when the link went down; zero while it is up; guarded by mu
+	found                   chan struct{} // signaled when the peer is rediscovered, to redial without delay
+	snapshots               chan struct{}
 }
 
 func newPeer(m *Mesh, n *Node) *peer {
@@ -128,12 +131,29 @@ func (p *peer) dialLoop() {
 // direct connections.
 func (p *peer) connect(ctx context.Context, relayNode *peer) (*link, error) {
 	l := newLink(p, rand.Uint64()|1, relayNode.id())
-	for _, what := range p.mesh.purposes() {
-		c, err := p.openVia(ctx, relayNode, connectRequest{For: what, Link: l.id, Relay: l.via})
-		if err != nil {
-			return nil, errors.Join(err, l.Close())
+	purposes := p.mesh.purposes()
+	conns, errs := make([]net.Conn, len(purposes)), make([]error, len(purposes))
+	var dialing sync.WaitGroup
+	for i, what := range purposes { // in parallel, because each takes several round trips
+		dialing.Go(func() {
+			conns[i], errs[i] = p.openVia(ctx, relayNode, connectRequest{For: what, Link: l.id, Relay: l.via})
+		})
+	}
+	dialing.Wait()
+	for i, what := range purposes {
+		if errs[i] == nil {
+			l.conns[what] = p.countTraffic(what, conns[i])
 		}
-		l.conns[what] = p.countTraffic(what, c)
+	}
+	err := cmp.Or(errs...)
+	if err == nil {
+		stop := context.AfterFunc(ctx, func() { _ = l.conns[forBeats].Close() })
+		if err = l.confirm(); !stop() {
+			err = context.Cause(ctx)
+		}
+	}
+	if err != nil {
+		return nil, errors.Join(err, l.Close())
 	}
 	return l, nil
 }
@@ -238,7 +258,11 @@ func (p *peer) acceptLinkConn(c net.Conn, h *hello) {
 	}
 	p.mu.Unlock()
 	if whole {
-		l.run()
+		if err := l.confirm(); err != nil { // the peer dials again
+			l.end(err.Error())
+		} else {
+			l.run()
+		}
 		return
 	}
 	select {
@@ -282,7 +306,7 @@ func (p *peer) linkUp(l *link) {
 	}
 	p.notified = true
 	p.detector.recordReconnect()
-	way := []any{"node", p.number, "name", p.name, "address", p.currentAddress()}
+	way := []any{"node", p.number, "name", p.name, "address", p.currentAddress(), "round_trip", l.firstRoundTrip.Round(time.Microsecond)}
 	if l.via != 0 {
 		way = append(way, "over", l.via)
 	}

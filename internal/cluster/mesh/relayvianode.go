@@ -19,7 +19,8 @@ import (
 // relays are never chained.
 
 const (
-	// relayDelay is how long a direct connection may be pending or down before relays are tried.
+	// relayDelay is how long a direct connection may be pending or down before relays are tried, in
+	// addition to the round trips of its handshake.
 	relayDelay = 200 * time.Millisecond
 	// relayRetryDelay is the delay between two rounds of relay attempts while the direct attempt is
 	// still pending.
@@ -97,7 +98,7 @@ func dialAnyRoute[T io.Closer](p *peer, try func(ctx context.Context, over *peer
 		return c
 	}
 	var detour <-chan dialResult[T]
-	direct, ask := begin(func() (T, error) { return try(ctx, nil) }), time.After(relayDelay)
+	direct, ask := begin(func() (T, error) { return try(ctx, nil) }), time.After(relayDelay+4*p.roundTrip.get())
 	for {
 		select {
 		case <-ctx.Done(): // after cancellation the attempts may never send a result

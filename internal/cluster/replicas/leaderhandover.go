@@ -19,7 +19,8 @@ const (
 	// transferred to that node.
 	minStableLinkTime = 2 * time.Second
 	// handoverTimeout limits each of the two waits of a transfer: for the target to catch up, and
-	// for it to take over. After a timeout this node remains the leader.
+	// for it to take over. Three round trips are added. After a timeout this node remains the
+	// leader.
 	handoverTimeout = 200 * time.Millisecond
 	// sessionHandoverTimeout replaces handoverTimeout for a session shard. A failed transfer costs
 	// as much as a move, because all connections must be reattached to this node again.
@@ -164,6 +165,7 @@ func (l *ClusterLog) handOver(to uint64) bool {
 	if l.isSessionShard() {
 		timeout = sessionHandoverTimeout
 	}
+	timeout += 3 * l.peers.longestRoundTrip()
 	wait := func(done func() bool) bool {
 		for limit := time.Now().Add(timeout); !done(); time.Sleep(handoverPollInterval) {
 			if time.Now().After(limit) {

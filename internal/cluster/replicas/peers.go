@@ -24,7 +24,8 @@ type Peers struct {
 	post func(node uint64, message []byte) bool
 	// pauseCount returns the number of process pauses; see PauseCount.
 	pauseCount func() uint64
-	nodes      atomic.Pointer[[]catalog.Node] // all nodes of the cluster
+	roundTrip  func(node uint64) time.Duration // see UseRoundTrips
+	nodes      atomic.Pointer[[]catalog.Node]  // all nodes of the cluster
 	clock      atomic.Pointer[clock.Clock]
 	began      time.Time
 	logger     *slog.Logger // set before any log is opened
@@ -85,7 +86,22 @@ func NewPeers(node uint64, post func(node uint64, message []byte) bool, stops fu
 	x.mu.distances, x.mu.heard = map[uint64]NodeRoundTrip{}, map[uint64]time.Time{}
 	x.mu.health = map[uint64]healthFlags{}
 	x.nodes.Store(new([]catalog.Node))
+	x.roundTrip = func(uint64) time.Duration { return 0 }
 	return x
+}
+
+// UseRoundTrips makes timeouts follow the round trip to each node, which f returns. It must be
+// called before any other method.
+func (peers *Peers) UseRoundTrips(f func(node uint64) time.Duration) { peers.roundTrip = f }
+
+// longestRoundTrip returns the round trip to the farthest node that is up.
+func (peers *Peers) longestRoundTrip() (longest time.Duration) {
+	for _, n := range peers.Nodes() {
+		if peers.isUp(n.Number) {
+			longest = max(longest, peers.roundTrip(n.Number))
+		}
+	}
+	return longest
 }
 
 // Node returns this node's number.

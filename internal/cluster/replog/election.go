@@ -3,6 +3,7 @@ package replog
 import (
 	"cmp"
 	"slices"
+	"time"
 
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
@@ -31,7 +32,7 @@ import (
 // that the group has a leader.
 
 // campaignGapTicks is the time, in ticks, that a candidate is given to win the election before the
-// next voter campaigns.
+// next voter campaigns. Three round trips are added.
 const campaignGapTicks = 3
 
 // electionState tracks a replica's election progress while its group has no leader.
@@ -103,7 +104,7 @@ func (g *Group) tickLeaderless() {
 	if rank < 0 || !g.quorumUp() {
 		return
 	}
-	gap := v.gap()
+	gap := g.campaignGap()
 	turn, end := rank*gap, len(line)*gap
 	if v.rounds > 0 {
 		turn, end = gap+int(g.electionJitter(uint64(v.rounds))%uint64(end)), end+gap
@@ -118,9 +119,26 @@ func (g *Group) tickLeaderless() {
 	}
 }
 
-// gap returns the number of ticks between the campaigns of two consecutive candidates in the
-// current round.
-func (s *electionState) gap() int { return campaignGapTicks << min(s.rounds, 5) }
+// campaignGap returns the number of ticks between the campaigns of two consecutive candidates in
+// the current round.
+func (g *Group) campaignGap() int {
+	return campaignGapTicks<<min(g.election.rounds, 5) + g.ticksOfRoundTrips(3)
+}
+
+// ticksOfRoundTrips returns how many ticks n round trips to the farthest live voter take.
+func (g *Group) ticksOfRoundTrips(n int) int {
+	network, ok := g.host.opt.Transport.(RoundTripReporter)
+	if !ok {
+		return 0
+	}
+	var longest time.Duration
+	for _, id := range g.conf().voters() {
+		if node := g.nodeOf(id); !g.host.isDown(node) {
+			longest = max(longest, network.RoundTrip(node))
+		}
+	}
+	return int(time.Duration(n) * longest / g.host.opt.Tick)
+}
 
 // votedRecently reports whether this replica has just voted for someone other than the given
 // candidate, in an election that may still succeed.
@@ -130,7 +148,7 @@ func (s *electionState) gap() int { return campaignGapTicks << min(s.rounds, 5) 
 func (g *Group) votedRecently(s *raft.BasicStatus, candidate uint64) bool {
 	v := &g.election
 	return g.conf().isVoter(g.replica) && s.Lead == raft.None && s.GetVote() != raft.None && s.GetVote() != candidate &&
-		(s.GetTerm() != v.term || v.rounds > 0 && v.ticks < v.gap())
+		(s.GetTerm() != v.term || v.rounds > 0 && v.ticks < g.campaignGap())
 }
 
 // electionJitter returns a deterministic pseudo-random number that differs for each replica, term

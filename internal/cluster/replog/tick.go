@@ -66,7 +66,11 @@ func (g *Group) checkLeaderTimeouts() {
 		return due
 	}
 	d, transfers := &g.timeouts, g.raft.BasicStatus().LeadTransferee != raft.None
-	if count(&d.transfer, transfers, transferTicks) {
+	transferLimit := transferTicks
+	if transfers {
+		transferLimit += g.ticksOfRoundTrips(3)
+	}
+	if count(&d.transfer, transfers, transferLimit) {
 		g.raft.TransferLeader(g.replica) // a transfer to itself aborts the pending transfer
 	}
 	if count(&d.noQuorum, !g.quorumUp(), noQuorumTicks) {

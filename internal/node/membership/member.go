@@ -124,8 +124,9 @@ func Open(ctx context.Context, o *Options, dir *datadir.Dir, id datadir.Identity
 	}
 	m.mesh = mesh.New(mesh.Options{
 		Cluster: m.id.Cluster, Self: mesh.Node(m.self), Token: string(m.cfg.Token), TLS: m.caller.TLS, Network: m.network, Log: m.log, RollbackDetector: m.logEnds.RollbackDetector, Contacts: m.cfg.Join, AdvertisedAddress: m.advertisedAddress,
-		OnRemoved: func() { o.Halt(removedReason) },
-		Clock:     m.clock, ServeConn: func(node uint64, c net.Conn) {
+		FailureTimeout: m.cfg.FailureTimeout,
+		OnRemoved:      func() { o.Halt(removedReason) },
+		Clock:          m.clock, ServeConn: func(node uint64, c net.Conn) {
 			if m.visit != nil {
 				m.visit(node, c)
 			}
@@ -263,6 +264,7 @@ func (m *LocalMember) Connect(host *replog.Host, nodes *routing.PeerNodes, serve
 		return
 	}
 	o.Peers = replicas.NewPeers(m.id.Node, m.mesh.Post, m.mesh.PauseCount)
+	o.Peers.UseRoundTrips(m.mesh.RoundTrip)
 	m.visit, o.Settings = serveForwarded, m.settings
 	o.Logs = replicas.NewClusterLogs(host, o.Peers)
 	o.Self = &m.self

@@ -115,8 +115,13 @@ func (a *alarms) checkCluster(p *Sources) {
 		a.add("other_cluster", "critical", address, "this address in cluster.join belongs to another cluster; correct the list, or empty the data directory of the node that should join")
 	}
 	for _, n := range m.Nodes() {
-		if !m.Mesh().Up(n.Number) {
+		switch trip := m.Mesh().RoundTrip(n.Number); {
+		case m.Mesh().IsFlapping(n.Number):
+			a.add("node_down", "critical", n.Name, "the links to the node keep failing; check the network, or raise cluster.failure_timeout if it stalls")
+		case !m.Mesh().Up(n.Number):
 			a.add("node_down", "critical", n.Name, "the node is unreachable")
+		case trip > m.Mesh().FailureTimeout():
+			a.add("link_slow", "warning", n.Name, "a round trip to the node takes %v, which delays connects, subscriptions and retained messages; if you expect that, raise cluster.failure_timeout above it", trip.Round(time.Millisecond))
 		}
 		diskLow, lagging := p.Store.Replicas.NodeHealth(n.Number)
 		if diskLow && n.Number != m.ID().Node {
