@@ -209,7 +209,7 @@ func (c *Connection) leaveSession(t *netpoll.Turn) {
 	c.reportIfFlushed(t)
 	if c.tracking == trackedHere && c.rare.tracker.Attachment.Token != 0 {
 		c.tracking, c.pauseReasons = replaced, 0
-		c.rare.tracker.isUnflushed, c.rare.tracker.hasQoS0 = true, true
+		c.rare.tracker.isUnflushed, c.rare.tracker.hasQoS0, c.rare.tracker.isHandedOver = true, true, false
 		c.b.sockets.add(c.rare.tracker)
 		w.reattach(c.conn, c.rare.tracker, nil)
 		return

@@ -129,6 +129,13 @@ type Peers interface {
 	// because the link to the peer was down. A peer is live if the cluster considers it alive. The
 	// method takes no lock.
 	BuffersForLivePeer() bool
+	// BuffersMessagesOf reports whether such a buffer holds a message with the given
+	// message.Message.Sender.
+	BuffersMessagesOf(sender uint64) bool
+	// HandOver passes the buffered messages of some senders to the nodes that route their next
+	// messages, so that those cannot overtake them. owners maps a sender to its node. Messages stay
+	// if that node is unreachable too.
+	HandOver(owners map[uint64]uint64)
 	// IsOnlyNode reports whether this node is known to be the only node in the cluster.
 	IsOnlyNode() bool
 	// ForgetUnsharedTombstones deletes the old tombstones of retained topics if IsOnlyNode is true.

@@ -1,7 +1,6 @@
 package broker
 
 import (
-	"slices"
 	"sync/atomic"
 	"time"
 
@@ -38,9 +37,12 @@ type publisherState struct {
 	// isUnflushed is set while a message may still be on its way. hasQoS0 is set if that may be one
 	// that has no acknowledgement.
 	isUnflushed, hasQoS0 bool
-	isFlushing           bool // the input waits in Worker.flushes
-	isWatched            bool // it is in Worker.publishers
-	repeats              bool // see Connection.isRepeated
+	// isHandedOver is set while the owner may publish for the client, because no buffer of this
+	// node holds an earlier message.
+	isHandedOver bool
+	isFlushing   bool // the input waits in Worker.flushes
+	isWatched    bool // it is in Worker.publishers
+	repeats      bool // see Connection.isRepeated
 }
 
 // isForPublisher reports whether a packet with the given first byte needs no session.
@@ -98,22 +100,28 @@ func (k *connectionTracker) passToOwner(w *Worker, b []byte, isAttached bool) (n
 		}
 		n = min(n+int(h.Len()), len(b))
 	}
-	switch kind := mqtt.Type(b[0] >> 4); {
+	kind := mqtt.Type(b[0] >> 4)
+	keepsRoute := (kind == mqtt.SUBSCRIBE || kind == mqtt.UNSUBSCRIBE) && !k.ViaOwner
+	goal := flushHandedOver
+	if keepsRoute || isNormalDisconnect(b) {
+		goal = flushReceived
+	}
+	switch {
 	case n > 0:
 		return n
 	case !isAttached:
 		return len(b)
-	case !k.isFlushed():
+	case !k.isFlushed(goal):
 		k.pause()
 		if !k.isFlushing {
 			k.isFlushing = true
-			w.awaitFlush(k, func(*netpoll.Turn) {
+			w.awaitFlush(k, goal, func(*netpoll.Turn) {
 				k.isFlushing = false
 				k.resumeInput()
 			})
 		}
 		return 0
-	case kind != mqtt.SUBSCRIBE && kind != mqtt.UNSUBSCRIBE || k.ViaOwner:
+	case !keepsRoute:
 		k.ViaOwner = true
 		return len(b)
 	}
@@ -121,6 +129,12 @@ func (k *connectionTracker) passToOwner(w *Worker, b []byte, isAttached bool) (n
 		return min(int(h.Len()), len(b))
 	}
 	return len(b)
+}
+
+// isNormalDisconnect reports whether b may begin with a DISCONNECT that discards the will.
+func isNormalDisconnect(b []byte) bool {
+	h, ok, _ := mqtt.ParseHeader(b)
+	return mqtt.Type(b[0]>>4) == mqtt.DISCONNECT && (!ok || h.Remaining == 0 || len(b) == h.Size || b[h.Size] == byte(mqtt.Success))
 }
 
 func (k *connectionTracker) pause() {
@@ -229,7 +243,7 @@ func (p *publisher) repeatPause() {
 func (k *connectionTracker) notePublish(first byte) {
 	const qos1 = 0x02
 	if mqtt.Type(first>>4) == mqtt.PUBLISH {
-		k.isUnflushed, k.hasQoS0 = true, k.hasQoS0 || first&qos1 == 0
+		k.isUnflushed, k.hasQoS0, k.isHandedOver = true, k.hasQoS0 || first&qos1 == 0, false
 	}
 }
 
@@ -287,7 +301,6 @@ func (b *Broker) releaseIdlePublishers(t *netpoll.Turn) {
 		case p.isBusy():
 			w.watchPublisher(k)
 		default:
-			k.isFlushed() // so that a later outage of a peer does not delay a SUBSCRIBE
 			p.ownClient.mu.Lock()
 			p.ownClient.sess.ReleaseIdleWindows()
 			p.ownClient.mu.Unlock()
@@ -314,92 +327,6 @@ func (c *Connection) takeOverFromPublisher(w *Worker) {
 		c.ResumeReading(StopAnswer)
 		k.resumeInput() // the session may have moved again
 	}})
-}
-
-// isStored reports whether all messages that the publisher has read are stored or sent.
-func (k *connectionTracker) isStored() bool {
-	return !k.publisher.isBusy() && !k.b.peers.BuffersForLivePeer()
-}
-
-// isFlushed reports whether no message from another node can overtake the publisher's.
-func (k *connectionTracker) isFlushed() bool {
-	if k.isUnflushed && !k.hasQoS0 && k.isStored() {
-		k.isUnflushed = false
-	}
-	return !k.isUnflushed
-}
-
-// pendingFlush is a call of awaitFlush.
-type pendingFlush struct {
-	tracker *connectionTracker
-	done    func(*netpoll.Turn)
-	until   func() bool // if it is set, done waits for it instead of a flush
-}
-
-// flushPollInterval is how often an event loop checks its pending flushes.
-const flushPollInterval = time.Millisecond
-
-// awaitFlush calls done on the event loop, once isFlushed is true. The connection must not publish
-// meanwhile.
-func (w *Worker) awaitFlush(k *connectionTracker, done func(*netpoll.Turn)) {
-	w.addFlush(pendingFlush{tracker: k, done: done})
-}
-
-func (w *Worker) addFlush(f pendingFlush) {
-	w.flushes = append(w.flushes, f)
-	if len(w.flushes) == 1 {
-		w.turn.Loop().Do(w.b.advanceFlushes)
-	}
-}
-
-// advanceFlushes requests one receipt from each peer for all flushes whose messages are stored.
-func (b *Broker) advanceFlushes(t *netpoll.Turn) {
-	w, loop := b.worker(t), t.Loop()
-	var stored, local []pendingFlush
-	needsReceipts := false
-	w.flushes = slices.DeleteFunc(w.flushes, func(f pendingFlush) bool {
-		if f.until != nil && f.until() {
-			local = append(local, f)
-			return true
-		}
-		if f.until != nil || !f.tracker.isStored() {
-			return false
-		}
-		stored, needsReceipts = append(stored, f), needsReceipts || f.tracker.hasQoS0
-		return true
-	})
-	if len(w.flushes) > 0 { // polling stops when the event loop stops
-		time.AfterFunc(flushPollInterval, func() { loop.Do(b.advanceFlushes) })
-	}
-	for _, f := range local {
-		f.done(t)
-	}
-	finish := func(t *netpoll.Turn) {
-		for _, f := range stored {
-			f.tracker.isUnflushed, f.tracker.hasQoS0 = false, false
-			f.done(t)
-		}
-	}
-	if !needsReceipts || !w.peers.WhenReceived(func() { loop.Do(finish) }) {
-		finish(t)
-	}
-}
-
-// whenFlushed calls done on the event loop, now or once isFlushed is true. k may be nil.
-func (k *connectionTracker) whenFlushed(w *Worker, done func(*netpoll.Turn)) {
-	if k == nil || k.isFlushed() {
-		done(w.turn)
-	} else {
-		w.awaitFlush(k, done)
-	}
-}
-
-// noteClosed ends the publishing of a connection whose socket has closed. k may be nil.
-func (k *connectionTracker) noteClosed(w *Worker) {
-	if k != nil && k.socket != nil {
-		k.endPublisher(w)
-		k.whenFlushed(w, func(*netpoll.Turn) { k.b.sockets.remove(k) })
-	}
 }
 
 // whenPublisherStopped calls done on the connection's loop, once its publisher on another node has

@@ -103,7 +103,7 @@ func (r *socketRegistry) release(clientID, user string, done func()) {
 	k.socket.Loop().Do(func(t *netpoll.Turn) {
 		k.socket.ReadNow()
 		k.ViaOwner = true
-		k.whenFlushed(k.b.worker(t), func(t *netpoll.Turn) {
+		k.whenFlushed(k.b.worker(t), flushReceived, func(t *netpoll.Turn) {
 			k.resumeInput()
 			k.socket.ReadNow()
 			k.whenDisconnectArrived(k.b.worker(t), done)

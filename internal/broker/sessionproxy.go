@@ -156,7 +156,7 @@ func (p *forwardedClient) ReadPublishes(t *netpoll.Turn, b []byte) (used, forOwn
 }
 
 func (p *forwardedClient) WhenFlushed(t *netpoll.Turn, done func(*netpoll.Turn)) {
-	p.tracker.whenFlushed(p.b.worker(t), done)
+	p.tracker.whenFlushed(p.b.worker(t), p.tracker.goalBeforeClose(), done)
 }
 
 func (p *forwardedClient) TimeOut(t *netpoll.Turn) {

@@ -431,7 +431,7 @@ func (u *upstream) handleFrame(t *netpoll.Turn, frame []byte) error {
 func (u *upstream) attach(t *netpoll.Turn, a Attached) {
 	k, isNew := u.tracker, u.forwarded == nil
 	k.Attachment, k.ConnectionNumber, k.ViaOwner = a.Attachment, a.ConnectionNumber, k.ViaOwner || a.NeedsOwner
-	u.attached = true
+	k.Owner, u.attached = u.group.via.node, true
 	u.group.attach(u)
 	if !isNew {
 		k.ForgetNumbersAbove(a.Restored)

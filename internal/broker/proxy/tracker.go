@@ -23,6 +23,7 @@ type Tracker struct {
 	Attachment Attachment // the token is 0 until an owner has stored it
 	// ConnectionNumber is from the latest attachment, or 0.
 	ConnectionNumber uint64
+	Owner            uint64 // the node of the latest attachment through a proxy, or 0
 	KeepAlive        uint16 // in seconds
 	Urgent           bool   // see Forwarder.Hasten
 	// ViaOwner is set once the owner handles all packets, including QoS 0 and QoS 1 publishes.

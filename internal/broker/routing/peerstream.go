@@ -221,7 +221,7 @@ func (n *PeerNodes) catchUp(node *peerNode) {
 				// there. The buffered copy of such a message could overtake the publisher's earlier
 				// messages, which may not be in this buffer.
 				f.router.Match(h.m.Topic, &node.matches)
-				if len(node.matches.Sets) > 0 && !h.from.IsRoutedAgain(h.ticket) {
+				if len(node.matches.Sets) > 0 && !h.from.IsRoutedAgain(h.ticket) && !h.isHandedOver {
 					n.sendBuffered(o, h)
 				} else {
 					o.resend.discarded = append(o.resend.discarded, h)

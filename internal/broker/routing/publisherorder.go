@@ -4,6 +4,9 @@ import (
 	"context"
 	"encoding/binary"
 	"slices"
+
+	"github.com/millrace-mq/millrace/internal/broker"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
 )
 
 // This file keeps a publisher's messages in order when its connection is reattached, that is, moved
@@ -26,6 +29,75 @@ func (n *PeerNodes) BuffersForLivePeer() bool {
 	return slices.ContainsFunc(*n.all.Load(), func(o *peerNode) bool {
 		return (o.out.buffering.Load() || o.out.resendReceipt.Load() != 0) && n.isAlive(o) && n.isMember(o)
 	})
+}
+
+// BuffersMessagesOf implements broker.Peers.
+func (n *PeerNodes) BuffersMessagesOf(sender uint64) bool {
+	return slices.ContainsFunc(*n.all.Load(), func(o *peerNode) bool {
+		if !o.out.buffering.Load() || !n.isAlive(o) || !n.isMember(o) {
+			return false
+		}
+		o.out.mu.Lock()
+		defer o.out.mu.Unlock()
+		_, found := o.out.resend.senders[sender]
+		return found
+	})
+}
+
+// HandOver implements broker.Peers. Messages from an outbox stay, because its owner routes them
+// again.
+func (n *PeerNodes) HandOver(owners map[uint64]uint64) {
+	type frame struct {
+		to   *peerNode
+		body []byte
+	}
+	for _, o := range *n.all.Load() {
+		var frames []frame
+		o.out.mu.Lock()
+		b, targets := &o.out.resend, map[uint64]*peerNode{}
+		for sender, number := range owners {
+			_, isBuffered := b.senders[sender]
+			if owner := n.findPeer(number); isBuffered && owner != nil && owner != o && owner.responds() {
+				targets[sender] = owner
+				delete(b.senders, sender)
+			}
+		}
+		for i := 0; i < len(b.list) && len(targets) > 0; i++ {
+			h := &b.list[i]
+			if owner := targets[h.m.Sender]; owner != nil && !h.isHandedOver && !h.origin.InOutbox() && !h.from.IsRoutedAgain(h.ticket) {
+				h.isHandedOver = true
+				head := appendDestination(binary.AppendUvarint(nil, o.number), &remoteRecipients{clean: true, origin: h.origin, timestamp: h.m.Stamp})
+				frames = append(frames, frame{owner, slices.Concat(appendHead(head, h.m, h.m.Author, n.b.Now()), h.m.Topic, h.m.Props, h.m.Payload)})
+			}
+		}
+		o.out.mu.Unlock()
+		for _, f := range frames {
+			f.to.out.sendFrame(frameHandOver, f.body)
+		}
+	}
+}
+
+// handleHandOver sends or buffers a message that a peer could not send to a third node.
+func (n *PeerNodes) handleHandOver(r *frameReader) {
+	var to broker.LocalRecipients
+	var m message.Message
+	target := n.findPeer(r.Uvarint())
+	r.readDestination(&to)
+	if r.readMessage(&m, n.b.Now()); r.Bad || target == nil {
+		return
+	}
+	m.Stamp = to.Stamp
+	h := outgoingMessage{m: m.Keep(), origin: to.Origin}
+	m.Return()
+	o := &target.out
+	o.mu.Lock()
+	defer o.unlock()
+	if !o.direct {
+		o.resend.add(h)
+		return
+	}
+	n.sendBuffered(o, h)
+	o.stream.Flush()
 }
 
 // isMember reports whether peer o belongs to the cluster. A removed peer is declared dead only

@@ -17,7 +17,9 @@ import (
 type resendBuffer struct {
 	list  []outgoingMessage
 	bytes int
-	since time.Time // when the first message was buffered
+	// senders includes the message.Message.Sender of each message in list that is not handed over.
+	senders map[uint64]struct{}
+	since   time.Time // when the first message was buffered
 	// unconfirmed is the number of messages at the front of the list field that were already sent
 	// on the previous link. The peer may have received them.
 	unconfirmed int
@@ -51,6 +53,12 @@ func (b *resendBuffer) add(one outgoingMessage) {
 	}
 	if b.missed == nil && b.bytes < maxBuffered && time.Since(b.since) < bufferTime {
 		b.list, b.bytes = append(b.list, one), b.bytes+one.m.Size()+bufferOverhead
+		if b.senders == nil {
+			b.senders = map[uint64]struct{}{}
+		}
+		if !one.isHandedOver {
+			b.senders[one.m.Sender] = struct{}{}
+		}
 		return
 	}
 	b.dropMessages()
@@ -66,7 +74,7 @@ func (b *resendBuffer) dropMessages() {
 	for _, old := range b.list {
 		b.recordMissed(old)
 	}
-	b.list = nil
+	b.list, b.senders = nil, nil
 	b.bytes = 0
 	b.unconfirmed = 0
 }
@@ -121,7 +129,7 @@ func (b *resendBuffer) popFront(n int) []outgoingMessage {
 	}
 	b.list = b.list[n:]
 	if len(b.list) == 0 {
-		b.list = nil
+		b.list, b.senders = nil, nil
 	}
 	return list
 }

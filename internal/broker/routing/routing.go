@@ -352,6 +352,7 @@ const (
 	// body is that of frameWill, followed by the version as a uvarint.
 	frameDisconnect = 38
 	frameParked     = 39 // result of broker.Shards.ParkedShards, as a uvarint
+	frameHandOver   = 54 // number of the receiving node uvarint | like framePublish; see HandOver
 	frameAskLag     = 49 // requests a frameLag
 	frameLag        = 50 // result of broker.Overload.LocalLag, as a uvarint
 )
@@ -491,6 +492,8 @@ func (n *PeerNodes) handleFrame(o *peerNode, kind byte, r *frameReader) {
 		o.inbound.handlePublishFrame(r, true, 0)
 	case frameRetained:
 		o.inbound.handlePublishFrame(r, false, 0)
+	case frameHandOver:
+		n.handleHandOver(r)
 	case frameRelayed:
 		o.inbound.handlePublishFrame(r, false, r.Uvarint())
 	case frameStarting:

@@ -25,8 +25,9 @@ type outgoingMessage struct {
 	from   *broker.PublishSequence
 	ticket session.AckTicket // position of the message on that connection
 	// lastAttempt is set if the source will not resend the message when delivery fails.
-	lastAttempt bool
-	since       time.Time // when the message began to wait for a shard owner or a group member
+	lastAttempt  bool
+	isHandedOver bool      // another node delivers this buffered message; see PeerNodes.HandOver
+	since        time.Time // when the message began to wait for a shard owner or a group member
 	// refusedBy is the peer that did not accept the message, or nil if it was this node that did
 	// not accept it. The number field is the message's sequence number on the link to that peer.
 	refusedBy *peerNode
