@@ -146,7 +146,7 @@ type partitionSender struct {
 
 	mu                sync.Mutex
 	ring              []*outgoingMessage // mu guards ring and the fields below
-	messages          []*outgoingMessage // those of ring, at an index that closeGaps does not change
+	messages          []*outgoingMessage // those of ring, by an index that never changes
 	first, next, sent uint64
 	endOffset         uint64 // exceeds the offsets of all buffered messages
 	shares            keyShares

@@ -238,3 +238,11 @@ func (p *Partition) confirmLeader(stops, leader uint64) {
 		time.AfterFunc(confirmPause, p.Wake) // fires once and needs no cleanup
 	}
 }
+
+// ClusterNode returns this node's number, and false if the node is standalone.
+func (qs *Set) ClusterNode() (number uint64, ok bool) {
+	if peers := qs.o.Replicas.Peers(); peers != nil {
+		return peers.Node(), true
+	}
+	return 0, false
+}

@@ -2,7 +2,6 @@ package sim
 
 import (
 	"fmt"
-	"slices"
 	"sync"
 	"time"
 
@@ -66,23 +65,10 @@ func (w *World) checkStayConnected() {
 		if l.client.Role == subscriber && l.client.Interval > 0 {
 			from = w.epoch // a slow reader notices the loss only after it has read its backlog
 		}
-		if !rejected && !w.mayHaveUnknownOutcome(l) && w.wasHealthy(l.node, from, l.at) && !w.hasFault(w.epoch, l.at, func(f *Fault) bool { return f.Kind == reload }) {
+		if !rejected && w.wasHealthy(l.node, from, l.at) && !w.hasFault(w.epoch, l.at, func(f *Fault) bool { return f.Kind == reload }) {
 			w.report.addViolation(ruleStay, l.client.Name, fmt.Sprintf("%s loses its connection to the healthy node %s", l.client.Name, nameOf(l.node)))
 		}
 	}
-}
-
-// mayHaveUnknownOutcome reports whether a publish with an unknown outcome can explain the lost
-// connection. That is the case if the client publishes to a queue and a node has just lost power. A
-// message that was in flight to that node then has an unknown outcome, and the broker closes the
-// publisher's connection. The caller holds mu.
-func (w *World) mayHaveUnknownOutcome(l lostConnection) bool {
-	stores := func(q PlannedQueue) bool { return q.stores(l.client.Topic) }
-	killed := func(t *injectedFault) bool {
-		return (t.fault.Kind == kill || t.fault.Kind == killPair) && l.at.After(t.from) && l.at.Sub(t.from) < answerTime
-	}
-	publishes := l.client.Role == publisher || l.client.Role == retainedWriter
-	return publishes && slices.ContainsFunc(w.plan.Queues, stores) && slices.ContainsFunc(w.injected, killed)
 }
 
 // wasHealthy reports whether the given node was healthy throughout a period. That is true if the

@@ -21,21 +21,22 @@ const maxBatch = 256 << 10
 // publishBatch collects the messages that are published to a partition during one turn into a
 // single command. It also records the publishers that must be acknowledged.
 type publishBatch struct {
-	all        *Queues
-	loop       *netpoll.Loop
-	p          *queues.Partition
-	queue      partition.Batch
-	publishers []broker.AckTarget
-	size       int
-	maxSize    int // of queue, unless it has only one message
-	outcome    replog.Outcome
-	results    partition.CommandResult // valid only if outcome.Err is nil
-	stored     int                     // number of messages stored
-	dropped    []int                   // indexes of the messages that were left out
-	repeatable []int                   // indexes of the messages that the queue deduplicates
-	ordered    bool                    // the broker repeats the messages; see batchretry.go
-	doubtful   bool                    // an earlier attempt had an unknown outcome
-	closed     bool                    // an ordered batch accepts no more messages
+	all         *Queues
+	loop        *netpoll.Loop
+	p           *queues.Partition
+	queue       partition.Batch
+	publishers  []broker.AckTarget
+	size        int
+	maxSize     int // of queue, unless it has only one message
+	outcome     replog.Outcome
+	results     partition.CommandResult // valid only if outcome.Err is nil
+	stored      int                     // number of messages stored
+	dropped     []int                   // indexes of the messages that were left out
+	atMostOnce  []int                   // indexes of the QoS 0 messages, which are never proposed twice
+	firstOrigin uint64                  // the first number from resendOrigins, or 0
+	ordered     bool                    // the broker repeats the messages; see batchretry.go
+	doubtful    bool                    // an earlier attempt had an unknown outcome
+	closed      bool                    // an ordered batch accepts no more messages
 	// Encoded command of an ordered batch, set when it is first proposed.
 	command         []byte
 	usesDiskReserve bool // see queues.Partition.ClaimDiskReserve
@@ -80,6 +81,10 @@ func (w *worker) store(q *queues.Queue, m *partition.Message, to broker.AckTarge
 		w.propose(t)
 		t = w.chooseBatch(p, to)
 	}
+	if m.QoS == 2 && !t.ordered && m.Origin.Seq == 0 && w.all.origins.lane != 0 {
+		m.Origin = w.all.origins.next(t)
+		defer func() { m.Origin = partition.DedupOrigin{} }()
+	}
 	had := t.queue.Size()
 	if _, err := t.queue.Add(m); err != nil {
 		w.failMessage(to, q.Name, err)
@@ -94,8 +99,8 @@ func (w *worker) store(q *queues.Queue, m *partition.Message, to broker.AckTarge
 		t.reserved.Messages, t.reserved.Bytes = t.reserved.Messages+1, t.reserved.Bytes+int64(n)
 	}
 	// For a will or an event, a duplicate is better than a loss.
-	if !t.ordered && (q.Deduplicates(m, minRepeatWindow) || to.HasNoPublisher()) {
-		t.repeatable = append(t.repeatable, len(t.publishers))
+	if !t.ordered && m.QoS == 0 && !q.Deduplicates(m, minRepeatWindow) && !to.HasNoPublisher() {
+		t.atMostOnce = append(t.atMostOnce, len(t.publishers))
 	}
 	t.publishers = append(t.publishers, to)
 	w.NotePublisher(to)
@@ -219,11 +224,12 @@ func (w *worker) getBatch() *publishBatch {
 
 // putBatch returns a completed batch to the pool.
 func (w *worker) putBatch(t *publishBatch) {
+	w.all.origins.end(t)
 	if len(w.spare) >= spareBatches || cap(t.publishers) > maxPublishers {
 		return
 	}
 	clear(t.publishers)
-	*t = publishBatch{all: w.all, publishers: t.publishers[:0], repeatable: t.repeatable[:0]}
+	*t = publishBatch{all: w.all, publishers: t.publishers[:0], atMostOnce: t.atMostOnce[:0]}
 	w.spare = append(w.spare, t)
 }
 
@@ -249,7 +255,7 @@ func (w *worker) propose(t *publishBatch) {
 		return
 	}
 	var proposer replog.Proposer = (*pipelinedBatch)(t)
-	if len(t.repeatable) > 0 {
+	if len(t.atMostOnce) < len(t.publishers) {
 		proposer = repeatableBatch{(*pipelinedBatch)(t)}
 	}
 	err := t.submit(command, proposer)
@@ -324,9 +330,9 @@ func (p *pipelinedBatch) Filter(command []byte) []byte {
 // minRepeatWindow is the shortest deduplication window that safely outlasts a failover.
 const minRepeatWindow = time.Minute
 
-// repeatableBatch is a pipelinedBatch that contains wills, events or messages that the queue
-// deduplicates. If the batch's outcome is unknown, these messages are proposed again, so that their
-// publishers need not be disconnected.
+// repeatableBatch is a pipelinedBatch that contains more than QoS 0 messages. If its outcome is
+// unknown, it is proposed again, so that the publishers need not be disconnected. That can store a
+// QoS 1 message twice, as the publisher's own resend would. QoS 2 messages have a resendOrigins.
 type repeatableBatch struct{ *pipelinedBatch }
 
 // PrepareRepeat implements replicas.RepeatableProposer. Some of the batch's messages may not be
@@ -355,8 +361,8 @@ func (b *publishBatch) findDropped() {
 
 // isRepeatable reports whether the i-th message may be proposed twice.
 func (b *publishBatch) isRepeatable(i int) bool {
-	_, found := slices.BinarySearch(b.repeatable, i)
-	return found
+	_, found := slices.BinarySearch(b.atMostOnce, i)
+	return !found
 }
 
 // fail records that the batch has failed. It also marks the batch's publishers as failed, so that

@@ -39,10 +39,11 @@ import (
 
 // Queues connects a broker's clients to the node's durable queues.
 type Queues struct {
-	b      *broker.Broker
-	o      Options
-	set    *queues.Set
-	absent consumersAwaitingQueue
+	b       *broker.Broker
+	o       Options
+	set     *queues.Set
+	absent  consumersAwaitingQueue
+	origins resendOrigins
 }
 
 // Options configures Queues.
@@ -64,7 +65,12 @@ func New(b *broker.Broker, o Options) *Queues {
 
 // Use supplies the queue set. It must be called before clients connect. It is safe for the set to
 // call the queues.PumpScheduler methods of q before then.
-func (q *Queues) Use(set *queues.Set) { q.set = set }
+func (q *Queues) Use(set *queues.Set) {
+	q.set = set
+	if node, isClustered := set.ClusterNode(); isClustered {
+		q.origins.init(node, q.o.Clock.Now())
+	}
+}
 
 // Has implements broker.Queues.
 func (q *Queues) Has(filter string) bool {

@@ -178,19 +178,23 @@ func (b *Batch) Remove(positions []int) {
 	}
 	binary.LittleEndian.PutUint32(b.b[4:], b.n)
 	b.b, b.n = Without(b.b, positions), b.n-uint32(len(positions))
-	kept := b.origins[:0]
-	for _, o := range b.origins {
+	b.origins = originsWithout(b.origins, positions)
+}
+
+// originsWithout updates a batch's origins, in place, for the removal of some messages.
+func originsWithout(origins []batchDedupOrigin, positions []int) []batchDedupOrigin {
+	kept := origins[:0]
+	for _, o := range origins {
 		if before, removed := slices.BinarySearch(positions, int(o.at)); !removed {
 			o.at -= uint32(before)
 			kept = append(kept, o)
 		}
 	}
-	b.origins = kept
+	return kept
 }
 
 // Without returns a copy of batch with the messages at the given ascending positions removed, or
-// nil if no message remains. The batch must come from Batch.Command, and none of its messages may
-// have a DedupOrigin.
+// nil if no message remains. The batch must come from Batch.Command.
 func Without(batch []byte, positions []int) []byte {
 	info, _ := parseBatch(batch)
 	left := int(info.count) - len(positions)
@@ -199,14 +203,22 @@ func Without(batch []byte, positions []int) []byte {
 	}
 	out := append(make([]byte, 0, len(batch)), batch[:info.begin]...)
 	binary.LittleEndian.PutUint32(out[4:], uint32(left))
-	for i, b := 0, batch[info.begin:]; i < int(info.count); i++ {
+	b, next := batch[info.begin:], positions
+	for i := range int(info.count) {
 		_, _, n, _ := frame(b)
-		if len(positions) > 0 && positions[0] == i {
-			positions = positions[1:]
+		if len(next) > 0 && next[0] == i {
+			next = next[1:]
 		} else {
 			out = append(out, b[:n]...)
 		}
 		b = b[n:]
+	}
+	if info.flags&batchOrigins != 0 {
+		origins, _ := decodeOrigins(b, info.count) // Command has encoded them
+		if origins = originsWithout(origins, positions); len(origins) > 0 {
+			return appendOrigins(out, origins)
+		}
+		out[2] &^= batchOrigins
 	}
 	return out
 }
