@@ -64,10 +64,12 @@ type attempt struct {
 	pool    *muxPool
 	shard   int
 	retries int
-	stored  bool          // a probe has found a stored session
-	timeout *time.Timer   // calls giveUp
-	node    uint64        // the owner to try next; 0 for this node
-	owner   *netpoll.Conn // stream to the owner; non-nil until the owner accepts the client
+	stored  bool // a probe has found a stored session
+	// isWithOwner is set while an owner processes a new connection, which its pacing can delay.
+	isWithOwner bool
+	timeout     *time.Timer   // calls giveUp
+	node        uint64        // the owner to try next; 0 for this node
+	owner       *netpoll.Conn // stream to the owner; non-nil until the owner accepts the client
 }
 
 // Forward passes a CONNECT to the owner of its session, and retries for up to Timeout. It must be
@@ -93,7 +95,7 @@ func (a *attempt) findOwner() {
 
 // retry schedules another attempt after the owner did not accept the client.
 func (a *attempt) retry() {
-	a.retries++
+	a.retries, a.isWithOwner = a.retries+1, false
 	time.AfterFunc(min(time.Duration(a.retries)*forwardPause/5, forwardPause), a.findOwner)
 }
 
@@ -122,7 +124,7 @@ func (a *attempt) serveHere(t *netpoll.Turn, local bool) {
 // waiting to learn whether the owner has a stored session, the client is served locally. Otherwise
 // the client's connection is closed.
 func (a *attempt) giveUp(t *netpoll.Turn) {
-	if a.Connect.IsPending() && a.Connect.IsProgressing(t) {
+	if a.Connect.IsPending() && (a.isWithOwner || a.Connect.IsProgressing(t)) {
 		a.timeout.Reset(time.Second)
 		a.Socket.SetAlarm(2 * Timeout)
 		return

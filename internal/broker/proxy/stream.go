@@ -280,9 +280,9 @@ type upstream stream
 // connection, disconnect the live client and publish its will message.
 const ownerRequestsConfirm = 2
 
-// Data implements netpoll.Handler. It passes the owner's output to the client. The owner's first
-// byte confirms that it has the CONNECT, so from then on the CONNECT of a new connection is never
-// forwarded again. A reattachment, in contrast, is retried until the owner accepts or refuses it.
+// Data implements netpoll.Handler. It passes the owner's output to the client. The client's input
+// stays unread until the owner has answered the CONNECT, so that the CONNECT can go to the next
+// owner if this one fails first. To that owner, it is a reconnect.
 func (u *upstream) Data(t *netpoll.Turn, b []byte) (used int, err error) {
 	if u.group.abandoned {
 		return len(b), io.EOF
@@ -294,15 +294,13 @@ func (u *upstream) Data(t *netpoll.Turn, b []byte) (used int, err error) {
 	if !u.confirmed {
 		u.confirmed, used = true, 1
 		Send(t, u.upstream, b[:1])
-		if !u.forwarded.Reattaches && !u.forwarded.Probe {
-			u.adoptClient(t)
-		}
+		u.forwarded.isWithOwner = !u.forwarded.Reattaches && !u.forwarded.Probe
 	}
-	if u.forwarded != nil && u.forwarded.Probe {
+	if u.forwarded != nil && !u.forwarded.Reattaches {
 		if used == len(b) {
-			return used, nil // the owner discards the stored session and closes the stream
+			return used, nil // after a probe, the owner may only discard the session and close
 		}
-		u.adoptClient(t) // the owner refuses the client
+		u.adoptClient(t)
 	}
 	switch {
 	case u.socket == nil:

@@ -32,7 +32,7 @@ type publishBatch struct {
 	results     partition.CommandResult // valid only if outcome.Err is nil
 	stored      int                     // number of messages stored
 	dropped     []int                   // indexes of the messages that were left out
-	atMostOnce  []int                   // indexes of the QoS 0 messages, which are never proposed twice
+	atMostOnce  []int                   // indexes of the QoS 0 messages
 	firstOrigin uint64                  // the first number from resendOrigins, or 0
 	ordered     bool                    // the broker repeats the messages; see batchretry.go
 	doubtful    bool                    // an earlier attempt had an unknown outcome
