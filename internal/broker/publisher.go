@@ -103,7 +103,8 @@ func (k *connectionTracker) passToOwner(w *Worker, b []byte, isAttached bool) (n
 	kind := mqtt.Type(b[0] >> 4)
 	keepsRoute := (kind == mqtt.SUBSCRIBE || kind == mqtt.UNSUBSCRIBE) && !k.ViaOwner
 	goal := flushHandedOver
-	if keepsRoute || isNormalDisconnect(b) {
+	isLeaving := kind == mqtt.DISCONNECT && k.isNormalDisconnect(w, b)
+	if keepsRoute || isLeaving {
 		goal = flushReceived
 	}
 	switch {
@@ -112,6 +113,9 @@ func (k *connectionTracker) passToOwner(w *Worker, b []byte, isAttached bool) (n
 	case !isAttached:
 		return len(b)
 	case !k.isFlushed(goal):
+		if isLeaving && k.hasWill { // the client may connect again before the flush has ended
+			proxy.DiscardWill(w.turn, k.socket)
+		}
 		k.pause()
 		if !k.isFlushing {
 			k.isFlushing = true
@@ -131,10 +135,12 @@ func (k *connectionTracker) passToOwner(w *Worker, b []byte, isAttached bool) (n
 	return len(b)
 }
 
-// isNormalDisconnect reports whether b may begin with a DISCONNECT that discards the will.
-func isNormalDisconnect(b []byte) bool {
+// isNormalDisconnect reports whether the DISCONNECT at the start of b is complete and valid, and
+// discards the will ([MQTT-3.14.4-3]).
+func (k *connectionTracker) isNormalDisconnect(w *Worker, b []byte) bool {
 	h, ok, _ := mqtt.ParseHeader(b)
-	return mqtt.Type(b[0]>>4) == mqtt.DISCONNECT && (!ok || h.Remaining == 0 || len(b) == h.Size || b[h.Size] == byte(mqtt.Success))
+	p := &w.disconnect
+	return ok && int(h.Len()) <= len(b) && p.Decode(k.Version, h.Flags, b[h.Size:h.Len()]) == nil && p.Code == mqtt.Success
 }
 
 func (k *connectionTracker) pause() {

@@ -263,6 +263,14 @@ func (s ownedSessions) Closing(handler netpoll.Handler, cause session.Disconnect
 	}
 }
 
+func (s ownedSessions) DiscardWill(handler netpoll.Handler) {
+	if c := handler.(*Connection); c.state == connLive {
+		c.client.mu.Lock()
+		defer c.client.mu.Unlock()
+		c.client.sess.DropWill()
+	}
+}
+
 func (s ownedSessions) PublisherStopped(t *netpoll.Turn, handler netpoll.Handler) {
 	handler.(*Connection).finishPublisherStop(t)
 }

@@ -683,6 +683,10 @@ func TestWillOnceAcrossLostShard(t *testing.T) {
 	}
 }
 
+func (p *downPeers) BuffersMessagesOf(uint64) bool { return p.buffers.Load() }
+
+func (*downPeers) HandOver(map[uint64]uint64) {}
+
 func (*downPeers) ForgetUnsharedTombstones() {}
 
 func (*downPeers) DeferRetained(uint64) bool { return false }

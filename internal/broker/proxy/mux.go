@@ -53,6 +53,9 @@ const (
 	// holds the stream's number.
 	muxStopPublisher    = 10
 	muxPublisherStopped = 11
+	// muxDiscardWill reports a normal DISCONNECT that has to wait for the client's last messages.
+	// The body holds the stream's number.
+	muxDiscardWill = 12
 )
 
 // muxTo returns the loop's mux to a node, and starts dialing if there is none.

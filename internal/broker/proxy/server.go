@@ -30,6 +30,8 @@ type SessionHost interface {
 	Disconnect(t *netpoll.Turn, client netpoll.Handler, server string)
 	// Revoke disconnects a client that the node with its socket refuses.
 	Revoke(t *netpoll.Turn, client netpoll.Handler, refusal error)
+	// DiscardWill reports that the client has sent a normal DISCONNECT, which follows later.
+	DiscardWill(client netpoll.Handler)
 	// Closing reports why the node with the socket has closed it. The stream ends next.
 	Closing(client netpoll.Handler, cause session.DisconnectCause, hasWillGrace bool)
 	// PublisherStopped is the reply to StopPublisher.
@@ -194,6 +196,10 @@ func (s *muxServer) HandleControl(t *netpoll.Turn, control []byte) {
 			s.sessions.Closing(unwrap(h), session.DisconnectCause(rest[0]), rest[1] != 0)
 		default:
 			s.sessions.SetTopicAlias(unwrap(h), binary.LittleEndian.Uint16(rest), rest[2:])
+		}
+	case kind == muxDiscardWill && len(control) >= muxHeaderSize:
+		if h := s.mux.Stream(binary.LittleEndian.Uint32(body)); h != nil {
+			s.sessions.DiscardWill(unwrap(h))
 		}
 	case kind == muxPublisherStopped && len(control) >= muxHeaderSize:
 		if h := s.mux.Stream(binary.LittleEndian.Uint32(body)); h != nil {

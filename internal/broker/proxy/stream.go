@@ -196,6 +196,13 @@ func Resume(socket *netpoll.Conn) {
 	}
 }
 
+// DiscardWill sends muxDiscardWill. It does nothing unless the socket is proxied.
+func DiscardWill(t *netpoll.Turn, socket *netpoll.Conn) {
+	if d, ok := socket.Handler().(*downstream); ok {
+		d.upstream.Mux().SendControl(t, d.beginControl(muxDiscardWill))
+	}
+}
+
 // IsProxied reports whether the socket is open and has a stream to the owner of its session. It
 // must be called on the socket's loop.
 func IsProxied(socket *netpoll.Conn) bool {
