@@ -60,9 +60,14 @@ func (n *PeerNodes) handleWatermark(o *peerNode, number uint64) {
 // replaced one of its own, if a watermark holds for the given time. now is the current number, and
 // the highest result.
 func (n *PeerNodes) lastKnown(now uint64, lifetime time.Duration) uint64 {
+	return n.lastKnownOf(func(*peerNode) bool { return true }, now, lifetime)
+}
+
+// lastKnownOf is like lastKnown, for the connections on some of the peers.
+func (n *PeerNodes) lastKnownOf(includes func(*peerNode) bool, now uint64, lifetime time.Duration) uint64 {
 	if living := n.living.Load(); living != nil {
 		for _, node := range *living {
-			if o := n.findPeer(node); o != nil {
+			if o := n.findPeer(node); o != nil && includes(o) {
 				known := o.watermark.Load()
 				if o.out.linked.Load() {
 					known += uint64(lifetime.Microseconds()) << nodeBits
@@ -106,8 +111,12 @@ func (p *pendingReleases) begin(sender, clock uint64) (end func()) {
 
 // lastOwned is like lastKnown for the connection of one client, which a claim may have replaced.
 func (n *PeerNodes) lastOwned(sender, now uint64) uint64 {
-	known := n.lastKnown(now, watermarkLifetime)
-	if p := &n.releases; p.count.Load() > 0 {
+	return n.releases.bound(sender, n.lastKnown(now, watermarkLifetime))
+}
+
+// bound returns the clock of the sender's claim if there is one and it is below known.
+func (p *pendingReleases) bound(sender, known uint64) uint64 {
+	if p.count.Load() > 0 {
 		p.mu.Lock()
 		defer p.mu.Unlock()
 		known = min(known, cmp.Or(p.since[sender], known))
@@ -124,7 +133,14 @@ func (n *PeerNodes) KnowsTakeovers() bool {
 
 // IsContested implements broker.Peers.
 func (n *PeerNodes) IsContested(topic []byte, sender, connection uint64) bool {
-	return n.followsUnknownTakeover(sender, connection, n.RetainedVersion(topic)) && !n.IsInMinority()
+	current := n.RetainedVersion(topic)
+	if !n.followsUnknownTakeover(sender, connection, current) || n.IsInMinority() {
+		return false
+	}
+	// An unreachable node matters only if the current message is from it. Otherwise each failure
+	// would delay all topics that are written through more than one node.
+	matters := func(o *peerNode) bool { return o.out.linked.Load() || uint8(o.number) == uint8(current) }
+	return n.releases.bound(sender, n.lastKnownOf(matters, current, watermarkLifetime)) != current
 }
 
 // followsUnknownTakeover reports whether another node has retained the version current at a time
