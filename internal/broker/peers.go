@@ -604,6 +604,10 @@ func (c *Connection) subackAfterPropagation(w *Worker, p encodablePacket, done f
 			// WhenKnown's callback may already have posted m, but setting its fields here is safe:
 			// m runs on this event loop, and so only after the current handler returns.
 			m.packet, m.done = p.Append(nil, c.version), done
+			if w.propagating == nil {
+				w.propagating = map[*Connection]int{}
+			}
+			w.propagating[c]++
 			m.replay = c.client.readRare().replay
 			if m.replay != nil {
 				m.replay.suback.Store(m)
@@ -626,7 +630,28 @@ func (s *subackTask) RunTask(t *netpoll.Turn) {
 	if s.replay != nil {
 		s.replay.suback.CompareAndSwap(s, nil)
 	}
-	if s.connection.state == connLive {
-		s.connection.replyAfterCommit(s.connection.b.worker(t), s.packet, s.done)
+	c := s.connection
+	w := c.b.worker(t)
+	if w.propagating[c]--; w.propagating[c] == 0 {
+		delete(w.propagating, c)
 	}
+	if len(w.propagating) == 0 {
+		w.propagating = nil // it is large after a storm of subscriptions
+	}
+	if c.state == connLive {
+		c.replyAfterCommit(w, s.packet, s.done)
+		if c.rare != nil && c.rare.awaitsOrder {
+			c.ResumeReading(stopQuota)
+		}
+	}
+}
+
+// awaitsSubscriptions reports whether a PUBLISH must stay unread, because some node does not know a
+// subscription of its connection yet. That node could otherwise drop the reply to a request.
+func (c *Connection) awaitsSubscriptions(w *Worker) bool {
+	if len(w.propagating) == 0 || w.propagating[c] == 0 || w.closing == c {
+		return false
+	}
+	c.ensureRare().awaitsOrder = true
+	return true
 }

@@ -20,6 +20,9 @@ func (c *Connection) onPublish(w *Worker, h mqtt.Header, body []byte) error {
 	if err := p.Decode(c.version, h.Flags, body); err != nil {
 		return err
 	}
+	if c.awaitsSubscriptions(w) {
+		return session.ErrQuota
+	}
 	if w.peers != nil && !w.work.isMember {
 		if err := c.checkMembership(w); err != nil {
 			return err

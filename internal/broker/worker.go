@@ -89,7 +89,8 @@ type Worker struct {
 	reattachQueues [sessionstore.Shards]*reattachQueue
 	publishers     []*connectionTracker // see watchPublisher
 	flushes        []pendingFlush
-	trackedPublish mqtt.Publish // scratch space for connectionTracker
+	propagating    map[*Connection]int // number of subackTasks of each connection
+	trackedPublish mqtt.Publish        // scratch space for connectionTracker
 
 	detailedAck mqtt.Ack
 	events      eventSubscriberScratch
