@@ -15,9 +15,9 @@ import (
 // is true, it also deletes the session. It reports whether it found a connection to close or a
 // session to delete.
 //
-// Disconnect blocks until the operation completes and a deletion is committed, or until ctx is
-// done. After an error, the session may or may not be deleted. It must not be called from an event
-// loop.
+// Disconnect blocks until the operation completes and its change to a durable session is committed,
+// or until ctx is done. After an error, the session may or may not be deleted. It must not be
+// called from an event loop.
 func (b *Broker) Disconnect(ctx context.Context, id string, ends bool) (found bool, err error) {
 	for c := b.Shards.findClient(id); c != nil; c = b.Shards.findClient(id) {
 		c.mu.Lock()
@@ -29,8 +29,10 @@ func (b *Broker) Disconnect(ctx context.Context, id string, ends bool) (found bo
 			found = b.disconnectOffline(c, ends)
 		}
 		switch {
-		case err != nil || !ends || d == nil:
+		case err != nil || !found && !ends || d == nil:
 			return found, err
+		case !ends: // until that is stored, the next owner would reattach the connection
+			return true, d.awaitCommit(ctx)
 		case d.isEnding():
 			return true, d.awaitDeletion(ctx)
 		case !clock.Sleep(ctx, time.Millisecond): // the client is connecting or disconnecting
@@ -42,16 +44,20 @@ func (b *Broker) Disconnect(ctx context.Context, id string, ends bool) (found bo
 
 // awaitDisconnect runs disconnectByOperator on the connection's event loop, and waits for it.
 func (c *Connection) awaitDisconnect(ctx context.Context, ends bool) error {
-	done := make(chan struct{})
+	done := make(chan error, 1)
 	c.do(func(t *netpoll.Turn) {
 		c.whenPublisherStopped(c.b.worker(t), func(w *Worker) {
-			defer close(done)
+			if c.state != connLive && c.tracking != untracked && c.end == session.ShuttingDown {
+				done <- sessionstore.ErrLost // the session has moved, and the socket is still open
+				return
+			}
 			c.disconnectByOperator(w, ends)
+			done <- nil
 		})
 	})
 	select {
-	case <-done:
-		return nil
+	case err := <-done:
+		return err
 	case <-ctx.Done():
 		return context.Cause(ctx)
 	}
@@ -102,6 +108,21 @@ func (d *durableSession) awaitDeletion(ctx context.Context) error {
 			return nil
 		case d.shard.Closed():
 			return sessionstore.ErrLost
+		case !clock.Sleep(ctx, time.Millisecond):
+			return context.Cause(ctx)
+		}
+	}
+}
+
+// awaitCommit waits until the changes to the session so far are committed. It returns
+// sessionstore.ErrLost if this node loses the shard first.
+func (d *durableSession) awaitCommit(ctx context.Context) error {
+	for generation := d.shard.Last(); ; {
+		switch {
+		case d.shard.Closed():
+			return sessionstore.ErrLost
+		case d.shard.Passed(generation):
+			return nil
 		case !clock.Sleep(ctx, time.Millisecond):
 			return context.Cause(ctx)
 		}
