@@ -3,6 +3,7 @@ package catalog
 import (
 	"cmp"
 	"errors"
+	"math"
 	"slices"
 
 	"github.com/millrace-mq/millrace/internal/store/feature"
@@ -161,8 +162,21 @@ type JoinNode struct {
 	Replaces []uint64 `json:"replaces,omitempty"`
 }
 
+// findFreeNumber returns the number for a new node. Reattachment tokens, versions of retained
+// messages and presence keep only its low byte, so that must differ from 0 and from those of all
+// members. That is possible for up to 255 nodes.
+func (t *Table) findFreeNumber() uint64 {
+	first := max(1, t.NextNode)
+	for number := first; number <= first+math.MaxUint8; number++ {
+		if uint8(number) != 0 && !slices.ContainsFunc(t.Nodes, func(n Node) bool { return uint8(n.Number) == uint8(number) }) {
+			return number
+		}
+	}
+	return first
+}
+
 func (t *Table) join(c *JoinNode) uint64 {
-	n := Node{Number: max(1, t.NextNode), Name: c.Name, Address: c.Address, Folder: c.Folder}
+	n := Node{Name: c.Name, Address: c.Address, Folder: c.Folder}
 	if i := slices.IndexFunc(t.Nodes, func(o Node) bool { return o.Folder == c.Folder }); i >= 0 {
 		n.Number = t.Nodes[i].Number
 		t.Nodes = slices.Clone(t.Nodes) // copy the slice, because readers may hold the old one
@@ -171,6 +185,7 @@ func (t *Table) join(c *JoinNode) uint64 {
 		t.assignLeaders(false)
 		return n.Number
 	}
+	n.Number = t.findFreeNumber()
 	t.addSessions()
 	t.Nodes = append(slices.Clone(t.Nodes), n)
 	t.NextNode = n.Number + 1
