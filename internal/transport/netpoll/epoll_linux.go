@@ -204,7 +204,7 @@ func (l *Loop) handleEvents(c *Conn, events uint32) {
 	case flags&flagPaused == 0: // the loop is about to resume
 	case events&(unix.EPOLLHUP|unix.EPOLLERR) != 0 && flags&flagLookAhead == 0:
 		l.abortBroken(c)
-	case events&unix.EPOLLRDHUP != 0 && flags&flagHoldClose == 0 && c.hungUp():
+	case events&unix.EPOLLRDHUP != 0 && flags&(flagHoldClose|flagLookAhead) == 0 && c.hungUp():
 		l.abort(c, io.EOF)
 	default:
 		c.disarmRead()

@@ -650,10 +650,10 @@ func TestTwoTurnsWriteLargeMessages(t *testing.T) {
 
 type hangupScript struct {
 	*script
-	hungUp atomic.Bool
+	hangups atomic.Int64
 }
 
-func (h *hangupScript) HungUp(*netpoll.Turn) { h.hungUp.Store(true) }
+func (h *hangupScript) HungUp(*netpoll.Turn) { h.hangups.Add(1) }
 
 // A parked connection depends on this to get its will published.
 func TestLookAheadReportsHangup(t *testing.T) {
@@ -674,6 +674,12 @@ func TestLookAheadReportsHangup(t *testing.T) {
 		}
 		waitFor(t, "the look-ahead", isLooking.Load)
 		conn.Close()
-		waitFor(t, "the hangup", h.hungUp.Load)
+		waitFor(t, "the hangup", func() bool { return h.hangups.Load() > 0 })
+		for range 5 {
+			s.settle()
+		}
+		if n := h.hangups.Load(); n != 1 {
+			t.Errorf("the hangup is reported %d times", n)
+		}
 	})
 }
