@@ -396,7 +396,7 @@ func (c *Connection) sendAck(w *Worker, kind mqtt.Type, id uint16, code mqtt.Rea
 		w.acks = mqtt.AppendAck(w.acks, c.version, kind, id, code)
 		return
 	}
-	c.writeNow(w, w.turn.End(mqtt.AppendAck(w.turn.Begin(maxAck), c.version, kind, id, code)))
+	c.writeResponse(w, w.turn.End(mqtt.AppendAck(w.turn.Begin(maxAck), c.version, kind, id, code)))
 }
 
 // flushAcks writes the acknowledgements buffered by sendAck to the connection.
@@ -406,32 +406,52 @@ func (c *Connection) flushAcks(w *Worker) {
 	}
 	s := w.turn.End(append(w.turn.Begin(len(w.acks)), w.acks...))
 	w.acks = w.acks[:0]
-	c.writeNow(w, s)
+	c.writeResponse(w, s)
 }
 
 // maxAck is the maximum size in bytes of an acknowledgement without properties.
 const maxAck = 5
 
-// write sends encoded bytes to the connection, after any buffered acknowledgements.
+// write sends a response to the connection, after any buffered acknowledgements.
 func (c *Connection) write(w *Worker, s netpoll.ArenaSlice) {
+	c.flushAcks(w)
+	c.writeResponse(w, s)
+}
+
+// writeLast sends the connection's last packet, after all other output.
+func (c *Connection) writeLast(w *Worker, s netpoll.ArenaSlice) {
 	c.flushAcks(w)
 	c.writeNow(w, s)
 }
 
+// writeResponse is like writeNow, but s goes ahead of the deliveries that wait for a slow link.
+func (c *Connection) writeResponse(w *Worker, s netpoll.ArenaSlice) {
+	if c.observeOutput(w, s) {
+		c.conn.SendUrgent(w.turn, s)
+	}
+}
+
 // writeNow sends encoded bytes to the connection, ahead of any buffered acknowledgements.
 func (c *Connection) writeNow(w *Worker, s netpoll.ArenaSlice) {
+	if c.observeOutput(w, s) {
+		c.conn.Send(w.turn, s)
+	}
+}
+
+// observeOutput records packets that are about to be sent. It returns false if they must not be.
+func (c *Connection) observeOutput(w *Worker, s netpoll.ArenaSlice) bool {
 	switch c.tracking {
 	case trackedHere:
 		c.rare.tracker.ObserveOutput(s.Bytes())
 	case replaced: // drop a late response; the session's next owner sends it again
-		return
+		return false
 	case publishing:
 		if c.rare.tracker.HoldOutput(s.Bytes()) {
-			return
+			return false
 		}
 	}
 	w.Count(BytesSent, s.Len())
-	c.conn.Send(w.turn, s)
+	return true
 }
 
 // writeWithPayload is like writeNow for a PUBLISH in two parts. payload must never be modified.

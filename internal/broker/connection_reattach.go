@@ -135,7 +135,7 @@ func (c *Connection) describeDelivery(w *Worker, d session.ObservedDelivery) {
 // reportIfFlushed permits reattachment if this node buffers no messages for another node.
 func (c *Connection) reportIfFlushed(t *netpoll.Turn) {
 	if c.tracking == trackedByProxy && !c.b.peers.BuffersForLivePeer() {
-		proxy.Send(t, c.conn, []byte{proxy.FrameFlushed})
+		proxy.SendUrgent(t, c.conn, []byte{proxy.FrameFlushed})
 	}
 }
 

@@ -138,7 +138,7 @@ func (c *Connection) closeWithPacket(w *Worker, last []byte, delay time.Duration
 		return
 	}
 	if len(last) > 0 {
-		c.write(w, w.turn.End(append(w.turn.Begin(len(last)), last...)))
+		c.writeLast(w, w.turn.End(append(w.turn.Begin(len(last)), last...)))
 		w.Count(PacketsSent, 1)
 	}
 	c.conn.Close(w.turn)

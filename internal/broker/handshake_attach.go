@@ -206,7 +206,7 @@ func (h *handshake) revokeReattaching(w *Worker, client *Client) {
 	}
 	c.rare.handshake = h
 	if c.version == mqtt.V5 {
-		c.write(w, c.encodeDisconnect(w, code, reason, "")) // a proxy frame may follow
+		c.writeLast(w, c.encodeDisconnect(w, code, reason, "")) // a proxy frame may follow
 		w.Count(PacketsSent, 1)
 	}
 	c.refuseReattach(w, client.id(), h.refusal)

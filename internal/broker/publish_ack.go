@@ -526,7 +526,7 @@ func (c *Connection) failSoon(err error) {
 func (c *Connection) answerPublish(w *Worker, kind mqtt.Type, id uint16, v session.PublishAck) {
 	s := &w.emitFor.sess
 	if c.tracking == trackedByProxy && w.b.peers.BuffersForLivePeer() {
-		proxy.Send(w.turn, c.conn, []byte{proxy.FrameBuffering})
+		proxy.SendUrgent(w.turn, c.conn, []byte{proxy.FrameBuffering})
 	}
 	if w.traced() {
 		w.tracePublishAck(c, id, v)

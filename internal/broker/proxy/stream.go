@@ -371,6 +371,7 @@ func (r *review) RunTask(t *netpoll.Turn) {
 // handleOutput handles the packet or proxy frame at the start of b, and returns the number of bytes
 // consumed. That is 0 if it needs more data.
 func (u *upstream) handleOutput(t *netpoll.Turn, b []byte) (int, error) {
+	send := (*netpoll.Conn).SendContinuation
 	if u.streaming == 0 {
 		if kind := int(b[0]); kind > 0 && kind < len(FrameSizes) {
 			if len(b) < FrameSizes[kind] {
@@ -382,7 +383,10 @@ func (u *upstream) handleOutput(t *netpoll.Turn, b []byte) (int, error) {
 		if !ok || len(b) < min(int(h.Len()), StreamFrom) {
 			return 0, err
 		}
-		u.streaming = int(h.Len())
+		u.streaming, send = int(h.Len()), (*netpoll.Conn).SendUrgent
+		if h.Type == mqtt.PUBLISH || h.Type == mqtt.DISCONNECT || u.streaming > len(b) {
+			send = (*netpoll.Conn).Send
+		}
 		u.tracker.ObserveOutput(b[:min(len(b), u.streaming)])
 		if (h.Type == mqtt.SUBACK || h.Type == mqtt.UNSUBACK) && u.socket.IsPaused() {
 			Resume(u.socket) // a PUBLISH may have waited
@@ -390,11 +394,11 @@ func (u *upstream) handleOutput(t *netpoll.Turn, b []byte) (int, error) {
 	}
 	n := min(len(b), u.streaming)
 	u.streaming -= n
-	Send(t, u.socket, b[:n])
+	send(u.socket, t, t.End(append(t.Begin(n), b[:n]...)))
 	if k := u.tracker; u.streaming > 0 && k.heldOutput == nil {
 		k.heldOutput = new([]byte)
 	} else if u.streaming == 0 && k.heldOutput != nil {
-		Send(t, u.socket, *k.heldOutput)
+		SendUrgent(t, u.socket, *k.heldOutput)
 		k.heldOutput = nil
 	}
 	return n, nil
@@ -494,6 +498,11 @@ func Drain(t *netpoll.Turn, socket *netpoll.Conn, server string) {
 // Send sends a copy of b.
 func Send(t *netpoll.Turn, to *netpoll.Conn, b []byte) {
 	to.Send(t, t.End(append(t.Begin(len(b)), b...)))
+}
+
+// SendUrgent sends a copy of b with netpoll.Conn.SendUrgent.
+func SendUrgent(t *netpoll.Turn, to *netpoll.Conn, b []byte) {
+	to.SendUrgent(t, t.End(append(t.Begin(len(b)), b...)))
 }
 
 // StopPublisher sends muxStopPublisher for a stream of this owner. SessionHost.PublisherStopped is

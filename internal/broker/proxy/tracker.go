@@ -392,10 +392,10 @@ func (k *Tracker) SetInboundAliases(aliases [][]byte) {
 	k.state.Aliases, k.hasNewAliases = aliases, aliases != nil
 }
 
-// Write sends a copy of complete packets to the client, but not within a packet from the owner.
+// Write sends a copy of complete responses to the client, but not within a packet from the owner.
 func (k *Tracker) Write(t *netpoll.Turn, socket *netpoll.Conn, packets []byte) {
 	if !k.HoldOutput(packets) {
-		Send(t, socket, packets)
+		SendUrgent(t, socket, packets)
 	}
 }
 

@@ -121,8 +121,8 @@ func listenSocket(network, address string, control func(network, address string,
 	return int32(fd), std.Addr(), nil
 }
 
-// prepareSocket makes a listening socket non-blocking, sets TCP_NODELAY (which accepted connections
-// inherit) and sets the listen backlog.
+// prepareSocket makes a listening socket non-blocking, sets TCP_NODELAY and TCP_NOTSENT_LOWAT
+// (which accepted connections inherit) and sets the listen backlog.
 func prepareSocket(fd int, network string) error {
 	if err := unix.SetNonblock(fd, true); err != nil {
 		return err
@@ -131,6 +131,8 @@ func prepareSocket(fd int, network string) error {
 		if err := unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_NODELAY, 1); err != nil {
 			return err
 		}
+		// Some sandboxes lack the option. Responses then wait behind the socket's whole buffer.
+		_ = unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_NOTSENT_LOWAT, maxUnsent)
 	}
 	return unix.Listen(fd, listenBacklog)
 }

@@ -90,13 +90,19 @@ func (c *Conn) Loop() *Loop { return c.loop }
 // Send queues the bytes of s. They are written in call order, at the latest when the turn ends.
 // After Close they are dropped. Send never blocks: bytes that the kernel does not accept are
 // buffered in memory; see Backlog.
-func (c *Conn) Send(t *Turn, s ArenaSlice) {
+func (c *Conn) Send(t *Turn, s ArenaSlice) { c.send(t, s, sendInOrder) }
+
+func (c *Conn) send(t *Turn, s ArenaSlice, kind sendKind) {
 	if s.from == s.to {
 		return
 	}
-	c.queue(t, s)
+	c.mu.Lock()
+	isDue := c.add(t, s, kind)
+	c.mu.Unlock()
 	if len(t.dirty) >= dirtyLimit {
 		t.Flush()
+	} else if isDue {
+		c.flush(t)
 	}
 }
 
@@ -104,15 +110,12 @@ func (c *Conn) Send(t *Turn, s ArenaSlice) {
 // be empty.
 func (c *Conn) SendPair(t *Turn, first, second ArenaSlice) {
 	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.flags.Load()&flagsNoSend != 0 {
-		return
+	c.add(t, first, sendInOrder)
+	isDue := c.add(t, second, sendContinuation)
+	c.mu.Unlock()
+	if isDue {
+		c.flush(t)
 	}
-	if c.out == nil {
-		c.out = t.getOutput()
-	}
-	c.out.segs = append(c.out.segs, first, second)
-	t.dirty = append(t.dirty, c)
 }
 
 // SendLast is like Send and Close, between which no other goroutine can send. s must not be empty.
@@ -120,11 +123,7 @@ func (c *Conn) SendLast(t *Turn, s ArenaSlice) {
 	c.mu.Lock()
 	attend := false
 	if c.flags.Load()&flagsNoSend == 0 {
-		if c.out == nil {
-			c.out = t.getOutput()
-		}
-		c.out.segs = append(c.out.segs, s)
-		t.dirty = append(t.dirty, c)
+		c.add(t, s, sendInOrder)
 		attend = c.setFlags(flagClosing | flagQueued)
 	}
 	c.mu.Unlock()
@@ -134,33 +133,47 @@ func (c *Conn) SendLast(t *Turn, s ArenaSlice) {
 	c.Close(t)
 }
 
-// queue is like Send but never flushes the turn, so it is safe to call during a flush.
+// queue is like SendUrgent but never flushes, so it is safe to call during a flush.
 func (c *Conn) queue(t *Turn, s ArenaSlice) {
 	c.mu.Lock()
+	c.add(t, s, sendUrgent)
+	c.mu.Unlock()
+}
+
+// add adds s to the output, and reports whether a quantum is ready to be written. The caller must
+// hold mu.
+func (c *Conn) add(t *Turn, s ArenaSlice, kind sendKind) (isDue bool) {
 	if c.flags.Load()&flagsNoSend != 0 {
-		c.mu.Unlock()
-		return
+		return false
 	}
 	o := c.out
-	if o == nil {
+	switch {
+	case o == nil:
 		o = t.getOutput()
 		c.out = o
+	case kind != sendUrgent && c.mustWait():
+		c.appendWaiting(t, s, kind == sendContinuation)
+		return false
+	case o.waitingSize > 0 && o.waiting[0].isContinuation:
+		o.takeWaiting(t, 0)
+		t.dirty = append(t.dirty, c)
 	}
+	o.segBytes += s.Len()
+	isDue = o.segBytes >= outputQuantum
 	mine := false
 	if n := len(o.segs); n > 0 {
 		last := &o.segs[n-1]
 		mine = last.chunk.turn == t
 		if mine && last.chunk == s.chunk && last.to == s.from {
 			last.to = s.to
-			c.mu.Unlock()
-			return
+			return isDue
 		}
 	}
 	o.segs = append(o.segs, s)
-	c.mu.Unlock()
 	if !mine { // otherwise this turn already has the connection on its list to flush
 		t.dirty = append(t.dirty, c)
 	}
+	return isDue
 }
 
 // Cork holds all unwritten output in memory, as backlog, until Uncork is called. If the connection

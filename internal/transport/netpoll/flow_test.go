@@ -8,6 +8,7 @@ import (
 	"math/rand/v2"
 	"net"
 	"runtime"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -680,6 +681,46 @@ func TestLookAheadReportsHangup(t *testing.T) {
 		}
 		if n := h.hangups.Load(); n != 1 {
 			t.Errorf("the hangup is reported %d times", n)
+		}
+	})
+}
+
+// The peer reads nothing until the response has been sent.
+func TestUrgentSendOvertakesWaitingOutput(t *testing.T) {
+	const parts, partSize = 8000, 1000 // two parts are one packet
+	everywhere(t, func(t *testing.T, b netpoll.Backend, tr transport) {
+		isSent := make(chan struct{})
+		s, _ := accepted(t, b, tr, func(c *netpoll.Conn) *script {
+			return &script{data: func(turn *netpoll.Turn, b []byte) (int, error) {
+				for i := 0; i < parts; i += 2 {
+					part := turn.End(append(turn.Begin(partSize), bytes.Repeat([]byte{byte(i / 2 % 100)}, partSize)...))
+					c.Send(turn, part)
+					c.SendContinuation(turn, part)
+				}
+				c.SendUrgent(turn, turn.End(append(turn.Begin(1), 0xff)))
+				c.Close(turn)
+				close(isSent)
+				return len(b), nil
+			}}
+		})
+		conn := tr.dial(t, s.ln.Addr())
+		defer conn.Close()
+		if _, err := conn.Write([]byte{1}); err != nil {
+			t.Fatal(err)
+		}
+		<-isSent
+		got := make([]byte, parts*partSize+1)
+		if _, err := io.ReadFull(conn, got); err != nil {
+			t.Fatal(err)
+		}
+		ahead := bytes.IndexByte(got, 0xff)
+		if ahead%(2*partSize) != 0 || ahead > parts*partSize/2 {
+			t.Errorf("the response follows %d bytes", ahead)
+		}
+		for i, value := range slices.Delete(got, ahead, ahead+1) {
+			if value != byte(i/(2*partSize)%100) {
+				t.Fatalf("byte %d is out of order", i)
+			}
 		}
 	})
 }

@@ -341,8 +341,7 @@ func (m *muxStream) flush(t *Turn) {
 	m.mux.conn.queue(t, t.End(b))
 	m.window -= int32(n)
 	o.dropSegments()
-	c.out = nil
-	t.putOutput(o)
+	m.sendBacklog(t) // it is empty, but output may be waiting
 }
 
 // sendBacklog sends as much of the backlog as the window allows. The caller must hold c.mu.
@@ -356,7 +355,7 @@ func (m *muxStream) sendBacklog(t *Turn) {
 		m.window -= int32(len(b))
 		o.advance(len(b))
 	}
-	c.backlogBytes.Store(clampSize(o.size))
+	c.backlogBytes.Store(o.backlog())
 	if o.empty() {
 		c.out = nil
 		t.putOutput(o)
@@ -371,6 +370,10 @@ func (m *muxStream) growWindow(t *Turn, n int) {
 	waited := c.backlogBytes.Load() > 0
 	if waited {
 		m.sendBacklog(t)
+		c.mu.Unlock()
+		for c.refill(t) { // until the window is used up
+		}
+		c.mu.Lock()
 	}
 	drained := waited && c.backlogBytes.Load() == 0
 	attend := drained && c.flags.Load()&flagClosing != 0 && c.setFlags(flagQueued)

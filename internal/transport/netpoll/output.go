@@ -21,12 +21,15 @@ import "slices"
 // write. A loop that sends to the same connection therefore never waits for another loop's system
 // call.
 type outputBuffer struct {
-	segs  []ArenaSlice
-	first [2]ArenaSlice // initial backing array of segs; enough for most connections
-	left  []outputPiece
-	head  int           // bytes of left[0] already written
-	size  int           // unwritten bytes in left
-	next  *outputBuffer // next entry in the turn's free list
+	segs        []ArenaSlice
+	first       [2]ArenaSlice // initial backing array of segs; enough for most connections
+	left        []outputPiece
+	head        int            // bytes of left[0] already written
+	size        int            // unwritten bytes in left
+	segBytes    int            // bytes that Send has added to segs
+	waiting     []waitingPiece // follows the backlog and the segments; see waitingoutput.go
+	waitingSize int
+	next        *outputBuffer // next entry in the turn's free list
 }
 
 // outputPiece is one buffer of a connection's backlog.
@@ -88,7 +91,7 @@ func (o *outputBuffer) appendSegment(t *Turn, s ArenaSlice, n int) {
 // dropSegments removes all segments from the buffer.
 func (o *outputBuffer) dropSegments() {
 	clear(o.segs)
-	o.segs = o.segs[:0]
+	o.segs, o.segBytes = o.segs[:0], 0
 }
 
 // hasForeignSegments reports whether a turn other than t has added segments.
@@ -149,10 +152,14 @@ func (o *outputBuffer) gather(bufs [][]byte) [][]byte {
 func (o *outputBuffer) drop() {
 	o.advance(o.size)
 	o.dropSegments()
+	o.dropWaiting()
 }
 
 // empty reports whether no output is pending.
-func (o *outputBuffer) empty() bool { return o.size == 0 && len(o.segs) == 0 }
+func (o *outputBuffer) empty() bool { return o.size+o.waitingSize == 0 && len(o.segs) == 0 }
+
+// backlog returns the value for Conn.Backlog.
+func (o *outputBuffer) backlog() int32 { return int32(min(o.size+o.waitingSize, 1<<31-1)) }
 
 // pieces returns the segments as byte slices ready for writing. For WebSocket, it prepends a header
 // that makes them a single frame. The result is stored in t.bufs.
@@ -266,11 +273,11 @@ func (c *Conn) deferWrite(o *outputBuffer, flags uint32) {
 			o.drop()
 		}
 	case flags&flagCorked != 0:
-		c.backlogBytes.Store(clampSize(o.size))
+		c.backlogBytes.Store(o.backlog())
 	case flags&flagPortable != 0:
 		c.ext.std.startWriter()
 	case flags&flagFull != 0:
-		c.backlogBytes.Store(clampSize(o.size))
+		c.backlogBytes.Store(o.backlog())
 	} // with only flagBusy set, the writing goroutine picks up the new bytes
 }
 
@@ -279,7 +286,7 @@ func (c *Conn) uncork(t *Turn) {
 	c.mu.Lock()
 	flags := c.flags.And(^flagCorked)
 	switch {
-	case flags&flagClosed != 0 || c.out == nil || c.out.size == 0:
+	case flags&flagClosed != 0 || c.out == nil || c.out.backlog() == 0:
 	case c.ext != nil && c.ext.stream != nil:
 		defer c.ext.stream.growWindow(t, 0)
 	case flags&flagPortable != 0:
@@ -368,13 +375,18 @@ func (c *Conn) writeBacklogAndUnlock(t *Turn, err error) {
 
 // drain resumes writing the backlog when the socket becomes writable.
 func (c *Conn) drain(t *Turn) {
-	c.mu.Lock()
-	if c.flags.Load()&(flagFull|flagBusy) != flagFull {
-		c.mu.Unlock()
-		return
+	for range maxRefills { // flagFull stays set while output waits, so another event follows
+		c.mu.Lock()
+		if c.flags.Load()&(flagFull|flagBusy) != flagFull {
+			c.mu.Unlock()
+			return
+		}
+		c.flags.Or(flagBusy)
+		c.writeBacklogAndUnlock(t, nil)
+		if !c.refill(t) {
+			break
+		}
 	}
-	c.flags.Or(flagBusy)
-	c.writeBacklogAndUnlock(t, nil)
 	if c.handler != nil && c.flags.Load()&(flagFull|flagCorked|flagsNoSend) == 0 {
 		c.handler.Drained(t)
 	}
@@ -390,8 +402,8 @@ func (c *Conn) recordWriteResult(t *Turn, err error) {
 			c.out.drop()
 		}
 		c.flags.Or(flagBroken)
-	case c.out != nil && c.out.size > 0:
-		c.backlogBytes.Store(clampSize(c.out.size))
+	case c.out != nil && c.out.backlog() > 0:
+		c.backlogBytes.Store(c.out.backlog())
 		switch flags & (flagFull | flagCorked) {
 		case 0:
 			c.flags.Or(flagFull)
@@ -412,6 +424,3 @@ func (c *Conn) recordWriteResult(t *Turn, err error) {
 		c.out = nil
 	}
 }
-
-// clampSize converts n to int32, saturating at the maximum value.
-func clampSize(n int) int32 { return int32(min(n, 1<<31-1)) }

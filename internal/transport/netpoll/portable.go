@@ -107,7 +107,7 @@ func (p *portableConn) resume(t *Turn) {
 // Conn.mu.
 func (p *portableConn) startWriter() {
 	c := p.c
-	c.backlogBytes.Store(clampSize(c.out.size))
+	c.backlogBytes.Store(c.out.backlog())
 	if c.flags.Load()&flagBusy == 0 {
 		c.flags.Or(flagBusy)
 		if p.pending != nil {
@@ -163,7 +163,7 @@ func (p *portableConn) write(bufs [][]byte) {
 		p.c.loop.poller.calls.writes.Add(1)
 		c.mu.Lock()
 		o.advance(int(n))
-		c.backlogBytes.Store(clampSize(o.size))
+		c.backlogBytes.Store(o.backlog())
 	}
 	if err != nil && c.out != nil {
 		c.out.drop()
@@ -172,7 +172,7 @@ func (p *portableConn) write(bufs [][]byte) {
 	if c.out != nil && c.out.empty() {
 		c.out = nil
 	}
-	if c.out == nil || c.out.size == 0 {
+	if c.out == nil || c.out.backlog() == 0 {
 		c.backlogBytes.Store(0)
 	}
 	c.flags.And(^flagBusy)
@@ -186,11 +186,12 @@ func (p *portableConn) write(bufs [][]byte) {
 	}
 }
 
-// drainedTask is a task that calls Handler.Drained if the backlog is empty.
+// drainedTask is a task that passes on waiting output, or else calls Handler.Drained if the backlog
+// is empty.
 type drainedTask portableConn
 
 func (d *drainedTask) RunTask(t *Turn) {
-	if c := d.c; c.handler != nil && c.flags.Load()&flagsNoSend == 0 && c.backlogBytes.Load() == 0 {
+	if c := d.c; !c.refill(t) && c.handler != nil && c.flags.Load()&flagsNoSend == 0 && c.backlogBytes.Load() == 0 {
 		c.handler.Drained(t)
 	}
 }

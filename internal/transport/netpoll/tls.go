@@ -353,8 +353,7 @@ func (tl *tlsLayer) flush(t *Turn) {
 		}
 		plain = t.scratch
 	}
-	clear(o.segs)
-	o.segs = o.segs[:0]
+	o.dropSegments()
 	if o.empty() && c.flags.Load()&flagBusy == 0 {
 		t.putOutput(o)
 		c.out = nil
