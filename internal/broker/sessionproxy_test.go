@@ -164,7 +164,9 @@ func TestStopEndsForwardedConnect(t *testing.T) {
 	log.mu.Unlock()
 	defer close(log.held)
 	camera := edge.knock("camera", false)
-	edge.until("the owner has the CONNECT", func() bool { return edge.forwarder.Proxied() == 1 })
+	edge.until("the owner has the CONNECT", func() bool { return owner.relayed.Load() == 1 })
+	edge.closing.Store(true)
+	defer edge.closing.Store(false)
 	edge.forwarder.AnnounceStop(edge.o.ServerReference)
 	camera.closed()
 }

@@ -45,8 +45,7 @@ type peer struct {
 	// pendingLinks holds incoming links that still lack some of their connections, oldest first. It
 	// is guarded by mu.
 	pendingLinks []*link
-	directFlaps  flapCounter   // guarded by mu
-	relayFlaps   flapCounter   // guarded by mu
+	flaps        flapCounter   // guarded by mu
 	downSince    time.Time     // when the link went down; zero while it is up; guarded by mu
 	found        chan struct{} // signaled when the peer is rediscovered, to redial without delay
 	snapshots    chan struct{}

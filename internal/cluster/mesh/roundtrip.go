@@ -109,18 +109,19 @@ func (p *peer) missableBeats(roundTrip time.Duration) int32 {
 
 // Clients wait for a linked node, and each link counts as contact with it. A node whose links keep
 // failing would therefore delay them for ever, and never be declared dead. As in BGP's route flap
-// damping (RFC 2439), a route that has failed repeatedly must first stay up without being used.
+// damping (RFC 2439), a direct link to such a node must first stay up without being used. A relayed
+// link need not, because the relay's own links have passed that test.
 const (
 	// stableTime is the shortest life of a link that does not count as a flap. It is also the
 	// length of a probation.
 	stableTime = 2 * time.Second
-	// maxFlaps is the number of consecutive flaps after which a route is on probation.
+	// maxFlaps is the number of consecutive flaps after which new links are on probation.
 	maxFlaps = 2
-	// flapRetention is how long a route stays on probation after its last flap.
+	// flapRetention is how long new links are on probation after the last flap.
 	flapRetention = time.Minute
 )
 
-// flapCounter counts the consecutive links on one route that ended within stableTime.
+// flapCounter counts the consecutive direct links to a peer that ended within stableTime.
 type flapCounter struct {
 	count  int
 	lastAt time.Time
@@ -130,19 +131,14 @@ func (f *flapCounter) isOnProbation() bool {
 	return f.count >= maxFlaps && time.Since(f.lastAt) < flapRetention
 }
 
-// flapsOf returns the counter for the route of l. The caller must hold mu.
-func (p *peer) flapsOf(l *link) *flapCounter {
-	if l.via != 0 {
-		return &p.relayFlaps
-	}
-	return &p.directFlaps
-}
-
 // recordLinkEnd counts l as a flap if it was short.
 func (p *peer) recordLinkEnd(l *link) {
+	if l.via != 0 {
+		return
+	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if f := p.flapsOf(l); time.Since(l.createdAt) < stableTime+5*l.firstRoundTrip {
+	if f := &p.flaps; time.Since(l.createdAt) < stableTime+5*l.firstRoundTrip {
 		f.count, f.lastAt = f.count+1, time.Now()
 	} else {
 		*f = flapCounter{}
@@ -155,7 +151,7 @@ func (p *peer) probationFor(l *link) time.Duration {
 	hasMajority := p.mesh.hasMajority()
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if hasMajority && p.flapsOf(l).isOnProbation() {
+	if hasMajority && l.via == 0 && p.flaps.isOnProbation() {
 		return stableTime
 	}
 	return 0
@@ -170,7 +166,7 @@ func (m *Mesh) IsFlapping(node uint64) bool {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.directFlaps.isOnProbation()
+	return p.flaps.isOnProbation()
 }
 
 // FailureTimeout returns Options.FailureTimeout.
