@@ -116,3 +116,6 @@ func (b *Broker) State() Gauges {
 func (b *Broker) Connected() (connections, clients int64) {
 	return max(0, b.connections.Load()-b.relayed.Load()), max(0, b.connected.Load())
 }
+
+// HasConnections reports whether any socket or proxied connection is open.
+func (b *Broker) HasConnections() bool { return b.connections.Load() > 0 }

@@ -27,6 +27,7 @@ const (
 	stepFinishExchange
 	stepWillLookup
 	stepAdmit
+	stepEndVacancy
 	stepConnectRate
 	stepPacing
 
@@ -55,6 +56,8 @@ func (h *handshake) runStep(w *Worker, step handshakeStep) error {
 		h.prepareWill()
 	case stepAdmit: // checks that need the identity; names are global afterwards
 		return h.admit(w)
+	case stepEndVacancy: // can wait for the other nodes, if this one is drained
+		h.endVacancy(w)
 	case stepConnectRate: // can wait for the quota
 		return h.applyConnectRateLimit(w)
 	case stepPacing: // can wait while the cluster is overloaded
@@ -99,6 +102,15 @@ func (h *handshake) run(w *Worker, first handshakeStep) {
 			h.c.refuseConnect(w, err, h.packet)
 			return
 		}
+	}
+}
+
+// endVacancy waits until this node has the subscriptions and retained messages for which its peers
+// have not waited.
+func (h *handshake) endVacancy(w *Worker) {
+	if w.peers != nil && w.peers.IsVacant() {
+		c := h.wait(stepConnectRate).c
+		w.peers.EndVacancy(func() { c.resumeHandshake(nil) })
 	}
 }
 

@@ -184,6 +184,11 @@ type WorkerPeers interface {
 	WhenKnown(done func()) bool
 	// WhenReceived is like WhenKnown for the messages that this node has routed so far.
 	WhenReceived(done func()) bool
+	// IsVacant reports whether the peers may have stopped waiting for this drained node.
+	IsVacant() bool
+	// EndVacancy makes them wait again. It calls done, on any goroutine, once this node has caught
+	// up.
+	EndVacancy(done func())
 	// Claim asks the peers to close their connections for clientID, so that this node can accept
 	// the client. The user parameter is the client's username. Once the peers have responded, the
 	// callback runs, on any goroutine. The callback's contested argument is true if a peer keeps

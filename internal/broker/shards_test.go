@@ -703,6 +703,10 @@ func (*downPeers) RankDisconnect(*message.Message, uint64) uint64 { return 0 }
 
 func (*downPeers) LastHadSocket(uint8, time.Duration) uint64 { return 0 }
 
+func (noWorkerPeers) IsVacant() bool { return false }
+
+func (noWorkerPeers) EndVacancy(done func()) { done() }
+
 func (p noWorkerPeers) WhenReceived(done func()) bool {
 	if p.all == nil {
 		return false

@@ -41,8 +41,10 @@ func (n *Node) drainForStop(ctx context.Context) {
 }
 
 // shedsClients reports whether the node is drained and is configured to disconnect its clients.
-func (n *Node) shedsClients() bool {
-	return n.drainRate > 0 && slices.Contains(n.store.Replicas.Drained(), n.store.Member.ID().Node)
+func (n *Node) shedsClients() bool { return n.drainRate > 0 && n.isDrained() }
+
+func (n *Node) isDrained() bool {
+	return slices.Contains(n.store.Replicas.Drained(), n.store.Member.ID().Node)
 }
 
 const (

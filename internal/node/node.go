@@ -391,6 +391,7 @@ func (n *Node) startRouting(ctx context.Context) error {
 		}
 	})
 	n.routing.WatchDisk(n.store.WAL.Full)
+	n.routing.WatchDrain(n.isDrained)
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	go func() { // exits when startRouting returns

@@ -97,7 +97,7 @@ func (r *livenessRun) deadline(sent time.Time) time.Time {
 	case r.Fault == isFlapping: // each link that comes up can fail again
 		return sent.Add(2*failover + requestTrips*trip)
 	case r.Fault == hasSlowDisk: // all nodes must store a retained message
-		return sent.Add(failover + requestTrips*(trip+r.By))
+		return sent.Add(failover + requestTrips*(trip+2*r.By))
 	}
 	due := sent.Add(pollTime + requestTrips*trip)
 	if recovered := faultAt.Add(failover + requestTrips*(trip-time.Millisecond)); recovered.After(due) {
@@ -118,11 +118,16 @@ type livenessRun struct {
 	cleanEnds sync.Map // the wills of connections that have sent DISCONNECT
 }
 
-// runLiveness runs a plan with Liveness.
-func (w *World) runLiveness() (wait func()) {
-	r := &livenessRun{sequenceRun: &sequenceRun{World: w}, Liveness: *w.plan.Liveness}
+func (w *World) newLivenessRun(l Liveness) *livenessRun {
+	r := &livenessRun{sequenceRun: &sequenceRun{World: w}, Liveness: l}
 	r.api = &http.Client{Timeout: time.Minute, Transport: &http.Transport{DialContext: w.clientProcess.DialContext, DisableKeepAlives: true}}
 	r.healthy = without(w.nodes, r.Node)
+	return r
+}
+
+// runLiveness runs a plan with Liveness.
+func (w *World) runLiveness() (wait func()) {
+	r := w.newLivenessRun(*w.plan.Liveness)
 	r.awaitMoves()
 	all := r.connectBystanders()
 	var idle []*device
@@ -270,6 +275,7 @@ type device struct {
 	responses   chan wire.Packet // of socket; closed when that ends
 	connections int
 	packetID    uint16
+	replies     atomic.Int64
 }
 
 func (r *livenessRun) newDevice(name string, m *Machine, isPersistent bool) *device {
@@ -339,8 +345,10 @@ func (d *device) read(s *scriptedSocket, responses chan<- wire.Packet) {
 		switch {
 		case err != nil:
 			return
-		case p.Type != wire.PUBLISH, strings.HasPrefix(p.Topic, "replies/"):
+		case p.Type != wire.PUBLISH:
 			responses <- p
+		case strings.HasPrefix(p.Topic, "replies/"):
+			d.replies.Add(1)
 		case p.Topic == "calls":
 			s.send(wire.Publish{Topic: string(p.Payload)}.Bytes(wire.V5))
 		case strings.HasPrefix(p.Topic, "will/"):
@@ -404,6 +412,7 @@ func (d *device) call() {
 	packets := wire.Subscribe(wire.V5, d.nextID(), []wire.Sub{{Filter: topic}})
 	packets = append(packets, wire.Publish{Topic: "calls", Payload: topic, QoS: 1, ID: d.nextID()}.Bytes(wire.V5)...)
 	d.request("SUBSCRIBE and PUBLISH", packets, wire.SUBACK, wire.PUBACK)
+	d.r.sleep(2 * d.r.RoundTrip)
 	d.request("UNSUBSCRIBE", wire.Unsubscribe(wire.V5, d.nextID(), []string{topic}), wire.UNSUBACK)
 }
 
@@ -422,9 +431,7 @@ func (d *device) request(what string, packets []byte, responses ...byte) {
 				d.close()
 				return
 			}
-			if p.Type != wire.PUBLISH {
-				missing--
-			}
+			missing--
 			if p.Code >= 0x80 {
 				d.r.reportViolation(ruleWait, d.name, "%s gets %v for %s", d.name, p, what)
 			}

@@ -2,8 +2,11 @@ package sim
 
 import (
 	"fmt"
+	"net/http"
 	"testing"
 	"time"
+
+	"github.com/millrace-mq/millrace/test/wire"
 )
 
 func TestHealthyClientsDoNotWait(t *testing.T) {
@@ -25,4 +28,74 @@ func TestHealthyClientsDoNotWait(t *testing.T) {
 			checkPlan(t, &Plan{Seed: 1, Nodes: 3, Liveness: &l})
 		})
 	}
+}
+
+// runScript runs f instead of the devices of a liveness plan, on a healthy cluster.
+func runScript(t *testing.T, f func(r *livenessRun)) {
+	checkPlan(t, &Plan{Seed: 1, Nodes: 3, plant: func(w *World) {
+		r := w.newLivenessRun(Liveness{RoundTrip: 300 * time.Millisecond})
+		r.awaitMoves()
+		f(r)
+	}})
+}
+
+func (r *livenessRun) join(name string, node int, isPersistent bool) *device {
+	d := r.newDevice(name, r.nodes[node], isPersistent)
+	d.connect()
+	return d
+}
+
+// The request takes a fast path through the third node, while its SUBSCRIBE is still on a slow link.
+func TestReplyToPipelinedRequestArrives(t *testing.T) {
+	if delegate(t) {
+		return
+	}
+	runScript(t, func(r *livenessRun) {
+		r.setLinkFault(&Fault{Kind: slow, From: 0, To: 1, By: 60 * time.Millisecond}, true)
+		for i := range 6 { // some of the sessions are on each node
+			service, caller := r.join(fmt.Sprint("service", i), 1, true), r.join(fmt.Sprint("caller", i), 0, i%2 == 0)
+			service.subscribe("calls")
+			caller.call()
+			if r.sleep(time.Second); caller.replies.Load() != 1 {
+				t.Errorf("%s gets %d replies", caller.name, caller.replies.Load())
+			}
+			service.request("UNSUBSCRIBE", wire.Unsubscribe(wire.V5, service.nextID(), []string{"calls"}), wire.UNSUBACK)
+			service.close()
+			caller.close()
+		}
+	})
+}
+
+func TestDrainedDistantNodeAddsNoLatency(t *testing.T) {
+	if delegate(t) {
+		return
+	}
+	const oneWay = 150 * time.Millisecond
+	runScript(t, func(r *livenessRun) {
+		r.request(0, http.MethodPut, "cluster/nodes/n3/drain", nil)
+		for i := range 2 {
+			r.setLinkFault(&Fault{Kind: slow, From: i, To: 2, By: oneWay}, true)
+		}
+		r.sleep(recoveryTime)
+		r.awaitMoves()
+		began := time.Now()
+		near := r.join("near", 0, false)
+		near.subscribe("replies/near")
+		near.publish(wire.Publish{Topic: "replies/far", Payload: "stored", QoS: 1, Retain: true})
+		if took := time.Since(began); took > pollTime {
+			t.Errorf("the requests take %v", took)
+		}
+		far := r.join("far", 2, false) // it finds both in effect
+		far.publish(wire.Publish{Topic: "replies/near", QoS: 1})
+		far.subscribe("replies/far")
+		if r.sleep(time.Second); near.replies.Load() != 1 || far.replies.Load() != 1 {
+			t.Errorf("the clients get %d and %d messages", near.replies.Load(), far.replies.Load())
+		}
+		began = time.Now()
+		if near.subscribe("commands"); time.Since(began) < 2*oneWay {
+			t.Error("a SUBSCRIBE does not wait for a drained node that has a client")
+		}
+		near.close()
+		far.close()
+	})
 }

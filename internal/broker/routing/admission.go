@@ -47,6 +47,7 @@ func (n *PeerNodes) reportDiskState(s *mesh.Stream) {
 			s.Add(frameDiskState, append(appendBool(appendBool(nil, low), refuses.IsFull), refuses.Tenant...))
 			s.Flush()
 		}
+		n.updateVacancy()
 		select {
 		case <-s.Ended():
 			return

@@ -230,7 +230,7 @@ func (w *forwardingWorker) Claim(clientID, user string, durable bool, done func(
 	var asked []*peerNode
 	clock := w.n.connects.next(w.n.self)
 	for _, o := range *w.n.all.Load() {
-		if o.responds() {
+		if o.isAwaited() {
 			asked = append(asked, o)
 		} else if o.out.linked.Load() { // its copy of the claim filter must stay complete
 			o.out.sendFrame(frameClaim, appendClaim(nil, 0, clientID, user, clock))

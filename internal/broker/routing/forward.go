@@ -44,6 +44,8 @@ type remoteRecipients struct {
 	// a message from a former owner (see isStaleOrigin). It is 0 if that check is not needed.
 	term      uint64
 	timestamp message.NodeTimestamp // 0 means that no timestamp is sent
+	// isUnawaited is set if the peer is vacant, so that retaining the message needs no result.
+	isUnawaited bool
 	// isNumbered is set if the peer must acknowledge the message. See peerStream.track.
 	isNumbered bool
 }
@@ -100,6 +102,7 @@ func (w *forwardingWorker) Forward(p *broker.Publication, groups []*broker.Share
 		if to.version != 0 && o.silent.Load() {
 			to.version = 0
 		}
+		to.isUnawaited = to.version != 0 && o.isVacant.Load() && w.n.hasAwaitedMajority()
 		if p.DurableOnly() {
 			continue
 		}

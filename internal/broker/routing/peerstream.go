@@ -358,7 +358,7 @@ func (ps *peerStream) publish(head []byte, p *broker.Publication, recipients *re
 	if droppable && !ps.hasCapacity() {
 		return nil, true, unsentShards
 	}
-	if m.QoS > 0 {
+	if isOnlyRetained := !recipients.clean && recipients.shards == 0 && len(recipients.sharedGroups) == 0; m.QoS > 0 && !(isOnlyRetained && recipients.isUnawaited) {
 		if !slices.Equal(ps.lastGroups, recipients.sharedGroups) {
 			ps.lastGroups = slices.Clone(recipients.sharedGroups)
 		}

@@ -22,6 +22,7 @@
 //	claimfilter.go          connecting a durable session without waiting for peers
 //	wills.go                will messages of clients whose node fails
 //	overload.go             lag of peers, and their parked connections
+//	vacancy.go              not waiting for a drained node without clients
 //	nodefailure.go          handling of nodes that are declared dead
 //	retained.go             replication of retained messages
 //	retainedsync.go         transfer of missing retained messages on a new link
@@ -90,6 +91,7 @@ type PeerNodes struct {
 	groups      unassignedShareQueue
 	unsent      unsentFile
 	backoff     topicBackoff
+	vacancy     vacancy
 	diskLow     func() bool   // see WatchDisk
 	localShards func() uint64 // bit mask of the shards that this node serves
 
@@ -125,8 +127,9 @@ type peerNode struct {
 	// silent is set from the start of a link until the peer's frameDigest. The peer may be
 	// restoring its data, and reads no frames meanwhile, so no client waits for it. It catches up
 	// on the stream and pulls the retained messages before it serves clients.
-	silent  atomic.Bool
-	diskLow atomic.Bool // the peer has reported low disk space on the current link
+	silent   atomic.Bool
+	isVacant atomic.Bool // as reported on the current link; see vacancy.go
+	diskLow  atomic.Bool // the peer has reported low disk space on the current link
 	// memoryRefusal is the last one that the peer has reported on the current link, or nil.
 	memoryRefusal atomic.Pointer[broker.MemoryRefusal]
 	// The field lost is the time at which the link to the peer last closed, expressed as a
@@ -396,6 +399,7 @@ func (n *PeerNodes) Linked(number uint64, s *mesh.Stream) {
 	o.out.sendFrame(frameProcess, binary.AppendUvarint(binary.AppendUvarint(binary.AppendUvarint(nil, n.process), o.process), o.inbound.clean))
 	o.out.repeatFence()
 	n.ReportParked()
+	n.repeatVacancy(o)
 	n.sendFilters(o)
 	go n.sendDigests(o, s)       // exits when the link closes
 	go n.learnOwnerlessShards(s) // exits when all shards are known or the link closes
@@ -413,6 +417,7 @@ func (n *PeerNodes) Linked(number uint64, s *mesh.Stream) {
 func (n *PeerNodes) Lost(number uint64) {
 	o := n.node(number)
 	o.diskLow.Store(false)
+	o.isVacant.Store(false)
 	o.memoryRefusal.Store(nil)
 	n.handleShardsLeft(o, allShards)
 	if o.process != 0 {
@@ -461,6 +466,8 @@ func (n *PeerNodes) handleFrame(o *peerNode, kind byte, r *frameReader) {
 		n.sendOwnership(o, int(r.Byte()))
 	case frameReattach:
 		n.b.Shards.HastenReattach(int(r.Byte()%sessionstore.Shards), r.Uvarint())
+	case frameVacant:
+		o.isVacant.Store(r.Byte() != 0)
 	case frameParked:
 		o.parked.Store(r.Uvarint())
 	case frameAskLag:

@@ -42,10 +42,14 @@ type pendingSubscriptionSync struct {
 
 // WhenKnown implements broker.WorkerPeers.
 func (w *forwardingWorker) WhenKnown(done func()) bool {
+	return w.whenKnownTo((*peerNode).isAwaited, done)
+}
+
+func (w *forwardingWorker) whenKnownTo(includes func(*peerNode) bool, done func()) bool {
 	var q *subscriptionSyncWaiter
 	for _, o := range *w.n.all.Load() {
 		o.out.mu.Lock()
-		if o.responds() && o.out.known < o.out.changes {
+		if includes(o) && o.out.known < o.out.changes {
 			if q == nil {
 				q = &subscriptionSyncWaiter{done: done}
 				q.left.Store(1)
@@ -65,10 +69,14 @@ func (w *forwardingWorker) WhenKnown(done func()) bool {
 
 // WhenReceived implements broker.WorkerPeers.
 func (w *forwardingWorker) WhenReceived(done func()) bool {
+	return w.whenReceivedBy((*peerNode).isAwaited, done)
+}
+
+func (w *forwardingWorker) whenReceivedBy(includes func(*peerNode) bool, done func()) bool {
 	for _, o := range *w.n.all.Load() {
 		o.out.sendFrame(frameAskReceipt, nil)
 	}
-	return w.WhenKnown(done)
+	return w.whenKnownTo(includes, done)
 }
 
 // filterAckPollInterval is the polling interval of WaitFiltersKnown.
