@@ -29,8 +29,12 @@ func (b *Broker) Disconnect(ctx context.Context, id string, ends bool) (found bo
 			found = b.disconnectOffline(c, ends)
 		}
 		switch {
-		case err != nil || !found && !ends || d == nil:
+		case err != nil || d == nil:
 			return found, err
+		case !ends && !found && (d.shard.Closed() || d.shard.Leaving.Load() || b.closing.Load()):
+			return false, sessionstore.ErrLost // its connection may be on its way to the next owner
+		case !ends && !found:
+			return false, nil
 		case !ends: // until that is stored, the next owner would reattach the connection
 			return true, d.awaitCommit(ctx)
 		case d.isEnding():

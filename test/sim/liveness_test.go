@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/millrace-mq/millrace/test/sim/model"
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
@@ -45,7 +46,8 @@ func (r *livenessRun) join(name string, node int, isPersistent bool) *device {
 	return d
 }
 
-// The request takes a fast path through the third node, while its SUBSCRIBE is still on a slow link.
+// The request takes a fast path through the third node, while its SUBSCRIBE is still on a slow
+// link.
 func TestReplyToPipelinedRequestArrives(t *testing.T) {
 	if delegate(t) {
 		return
@@ -97,5 +99,34 @@ func TestDrainedDistantNodeAddsNoLatency(t *testing.T) {
 		}
 		near.close()
 		far.close()
+	})
+}
+
+func TestKickTakesEffectWhileOwnerStops(t *testing.T) {
+	if delegate(t) {
+		return
+	}
+	runScript(t, func(r *livenessRun) {
+		var devices []*device
+		for i := range 48 {
+			devices = append(devices, r.join(fmt.Sprint("device", i), 1, true))
+		}
+		for i := range 3 {
+			r.setLinkFault(&Fault{Kind: slow, From: i, To: (i + 1) % 3, By: 5 * time.Millisecond}, true)
+		}
+		r.devices.Go(func() { r.restartNode(r.nodes[0], time.Second, r.stop) })
+		for _, d := range devices {
+			r.devices.Go(func() {
+				outcome, body := r.request(2, http.MethodDelete, "clients/"+d.name, nil)
+				r.sleep(answerTime)
+				d.socket.send(wire.Pingreq())
+				if p := <-d.responses; p.Type == wire.PINGRESP && outcome != model.Unknown {
+					t.Errorf("%s is still connected after the response %q", d.name, body)
+				}
+				d.close()
+			})
+			r.sleep(3 * time.Millisecond)
+		}
+		r.devices.Wait()
 	})
 }

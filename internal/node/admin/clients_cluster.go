@@ -3,6 +3,7 @@ package admin
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"math"
 	"math/bits"
@@ -93,6 +94,9 @@ func (nc *NodeComponents) handleClientsRPC(ctx context.Context, q *clientsRPCReq
 		defer cancel()
 		found, err := nc.Broker.Disconnect(limited, q.Client, q.Ends)
 		a.Found, a.Uncommitted = found, err != nil
+		if !q.Ends && errors.Is(err, sessionstore.ErrLost) { // the caller asks the next owner
+			a.Found, a.Uncommitted, a.Shards = false, false, 0
+		}
 	case q.Purge:
 		limited, cancel := context.WithTimeout(ctx, peerRPCTimeout-time.Second/2)
 		defer cancel()
