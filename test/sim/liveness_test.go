@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"encoding/json"
 	"fmt"
 	"net/http"
 	"testing"
@@ -74,7 +75,12 @@ func TestDrainedDistantNodeAddsNoLatency(t *testing.T) {
 	}
 	const oneWay = 150 * time.Millisecond
 	runScript(t, func(r *livenessRun) {
-		r.request(0, http.MethodPut, "cluster/nodes/n3/drain", nil)
+		var cluster struct{ Node uint64 }
+		_, body := r.request(2, http.MethodGet, "cluster", nil)
+		if err := json.Unmarshal(body, &cluster); err != nil {
+			t.Error(err)
+		}
+		r.request(2, http.MethodPut, fmt.Sprintf("cluster/nodes/%d/drain", cluster.Node), nil)
 		for i := range 2 {
 			r.setLinkFault(&Fault{Kind: slow, From: i, To: 2, By: oneWay}, true)
 		}

@@ -57,7 +57,9 @@ func (con *Controller) monitorHealth() {
 	isBehind := func(l *ClusterLog) bool { return l.isCatchingUp() || links[l.leaderNode()].backlogged && l.isVoter() }
 	for x, lowChecks := con.o.Peers, 0; ; {
 		logs, flags := x.allLogs(), healthFlags(0)
-		links = x.probeLinks(con.catalog.log.(*ClusterLog).host, links)
+		host := con.catalog.log.(*ClusterLog).host
+		links = x.probeLinks(host, links)
+		disk.recordTransfers(host.CountStuckTransfers())
 		if behind := lagging.update(logs, isBehind, lagChecks); con.isDiskLow() {
 			flags = flagDiskLow
 		} else if len(behind) > 0 {

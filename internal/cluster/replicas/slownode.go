@@ -17,9 +17,29 @@ const (
 	slowWrite      = 500 * time.Millisecond
 	slowChecks     = 10
 	slowHoldChecks = 60
+	// The disk also counts as slow once it has cost the node leaderships in stuckChecks checks,
+	// with fewer than slowChecks between them. They would otherwise be handed back, and lost again.
+	stuckChecks = 3
 )
 
-type slowDiskDetector struct{ streak, hold int }
+type slowDiskDetector struct {
+	streak, hold      int
+	transfers         uint64 // at the last check
+	stuck, sinceStuck int    // checks with and after a transfer
+}
+
+// recordTransfers records the result of replog.Host.CountStuckTransfers at one check.
+func (d *slowDiskDetector) recordTransfers(count uint64) {
+	d.sinceStuck++
+	if count != d.transfers {
+		d.transfers, d.stuck, d.sinceStuck = count, d.stuck+1, 0
+	}
+	if d.stuck >= stuckChecks {
+		d.stuck, d.hold = 0, slowHoldChecks
+	} else if d.sinceStuck >= slowChecks {
+		d.stuck = 0
+	}
+}
 
 // recordLatency records the write latency at one check, and reports whether the disk is slow.
 func (d *slowDiskDetector) recordLatency(latency time.Duration) bool {

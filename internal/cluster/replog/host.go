@@ -118,6 +118,7 @@ type Host struct {
 		round  uint64        // number of quorum check rounds so far
 		some   chan struct{} // wakes the tick goroutine when a group is added
 	}
+	stuckTransfers atomic.Uint64 // see CountStuckTransfers
 	busyGroups     atomic.Int64  // number of groups that were active at the last tick
 	totalTailBytes atomic.Int64  // bytes applied by all groups since their last snapshots
 	readAheadBytes atomic.Int64  // bytes that all groups have read from disk for lagging followers

@@ -102,8 +102,13 @@ func (g *Group) transferToFasterVoter() {
 		// successor has every entry, including the ones that are stuck waiting for this node's
 		// disk.
 		g.send(g.timeoutNow(successor))
+		g.host.stuckTransfers.Add(1)
 	}
 }
+
+// CountStuckTransfers returns how many leaderships this node has given up because a write to its
+// disk took too long.
+func (h *Host) CountStuckTransfers() uint64 { return h.stuckTransfers.Load() }
 
 // busy reports whether the group has pending work that requires ticks.
 func (g *Group) busy() bool {
