@@ -214,6 +214,9 @@ func (c *Connection) leaveSession(t *netpoll.Turn) {
 		w.reattach(c.conn, c.rare.tracker, nil)
 		return
 	}
+	if c.conn.Multiplexed() && c.conn.IsCorked() { // the client has no CONNACK yet
+		proxy.RequestRetry(t, c.conn)
+	}
 	if c.tracking == trackedByProxy {
 		proxy.Send(t, c.conn, []byte{proxy.FrameMoved})
 	}

@@ -197,6 +197,7 @@ type handshake struct {
 	claimed bool
 
 	flappingChecked bool // checkFlapping has accepted the CONNECT
+	isNewSession    bool // see proxy.Connect.MarkNewSession
 	isUnprobed      bool // no owner has answered the probe, which is yet to be announced
 }
 

@@ -250,6 +250,7 @@ func (h *handshake) openSession(w *Worker, client *Client, resumed bool) (accept
 		err = ErrMemoryFull
 	case client.durable != nil || w.b.sessions == nil || w.b.limits.Load().Session.ExpiryOf(p) == 0 || w.b.sessions.Grow(len(p.ClientID)+len(p.Will.Topic)+len(p.Will.Payload)):
 		accept, err = client.sess.Connect(now, p, resumed)
+		accept.SessionPresent = accept.SessionPresent && !h.isNewSession
 	default:
 		err = errLowDisk
 	}

@@ -46,6 +46,9 @@ var errLongConnect = errors.New("cannot forward a CONNECT of 16 MiB or more to a
 // that the client reconnects.
 func (c *Connection) closeForRetry(w *Worker) {
 	c.Log(slog.LevelDebug, "the client's session has moved to another node")
+	if c.conn.Multiplexed() {
+		proxy.RequestRetry(w.turn, c.conn)
+	}
 	c.becomeClosing()
 	c.conn.Close(w.turn)
 }
@@ -62,7 +65,7 @@ func (f *forwardedConnect) encodeHeader(discards bool) (hello []byte, err error)
 	c := f.connect
 	v := proxy.Header{
 		Assigned: c.assigned, Step: c.lastAuthStep, HasWill: c.packet.HasWill, Tracks: f.tracker != nil, Reattach: c.reattach, Connect: c.body,
-		Discards: discards, AccessVersion: c.accessVersion, Refusal: asRefusal(c.refusal),
+		IsNewSession: c.isNewSession, Discards: discards, AccessVersion: c.accessVersion, Refusal: asRefusal(c.refusal),
 	}
 	if v.Peer, err = f.connection.b.Access.encodeIdentity(f.connection.ensureRare().peer); err != nil {
 		return nil, err
@@ -107,6 +110,8 @@ func (f *forwardedConnect) ServeHere(t *netpoll.Turn, local bool) {
 	f.connect.local = local
 	f.connect.resume(f.connection.b.worker(t), nil)
 }
+
+func (f *forwardedConnect) MarkNewSession() { f.connect.isNewSession = true }
 
 func (f *forwardedConnect) MarkUnprobed() { f.connect.isUnprobed = true }
 
@@ -297,7 +302,7 @@ func (s ownedSessions) Accept(c *netpoll.Conn, hello []byte) netpoll.Handler {
 	pending := &handshake{packet: packet, body: v.Connect, assigned: v.Assigned, lastAuthStep: v.Step, accessVersion: v.AccessVersion, hold: connectPaused, origin: fromProxy}
 	packet.HasWill = v.HasWill
 	pending.reattach = v.Reattach
-	pending.discards = v.Discards
+	pending.discards, pending.isNewSession = v.Discards, v.IsNewSession
 	if v.Refusal != nil {
 		pending.refusal = v.Refusal
 	}
@@ -341,5 +346,5 @@ func (s ownedSessions) resume(t *netpoll.Turn, c *Connection, pending *handshake
 		c.closeForRetry(s.b.worker(t)) // the proxying node retries until it finds the next owner
 		return
 	}
-	proxy.Confirm(t, c.conn, func(t *netpoll.Turn) { pending.resume(s.b.worker(t), nil) })
+	proxy.Confirm(t, c.conn, s.IsStored(pending.id()), func(t *netpoll.Turn) { pending.resume(s.b.worker(t), nil) })
 }

@@ -31,6 +31,10 @@ type Connect interface {
 	Prepare(t *netpoll.Turn, discards bool) ([]byte, ProxiedClient)
 	// ServeHere resumes the CONNECT on this node. If local is true, the client needs no owner.
 	ServeHere(t *netpoll.Turn, local bool)
+	// MarkNewSession precedes Prepare or ServeHere if an earlier attempt may have created the
+	// session.
+	// The CONNACK must then not report it as present ([MQTT-3.2.2-3]).
+	MarkNewSession()
 	// MarkUnprobed precedes ServeHere if no owner has answered the probe.
 	MarkUnprobed()
 	// Accepted reports that the proxy takes over the socket. It returns true if access has changed
@@ -66,10 +70,11 @@ type attempt struct {
 	retries int
 	stored  bool // a probe has found a stored session
 	// isWithOwner is set while an owner processes a new connection, which its pacing can delay.
-	isWithOwner bool
-	timeout     *time.Timer   // calls giveUp
-	node        uint64        // the owner to try next; 0 for this node
-	owner       *netpoll.Conn // stream to the owner; non-nil until the owner accepts the client
+	isWithOwner    bool
+	createsSession bool          // an earlier owner had no session, and may have stored a new one
+	timeout        *time.Timer   // calls giveUp
+	node           uint64        // the owner to try next; 0 for this node
+	owner          *netpoll.Conn // stream to the owner; non-nil until the owner accepts the client
 }
 
 // Forward passes a CONNECT to the owner of its session, and retries for up to Timeout. It must be
@@ -102,6 +107,9 @@ func (a *attempt) retry() {
 // RunTask forwards the CONNECT to the owner that was found, or serves it locally if this node is
 // the owner.
 func (a *attempt) RunTask(t *netpoll.Turn) {
+	if a.createsSession {
+		a.Connect.MarkNewSession()
+	}
 	switch {
 	case !a.Connect.IsPending():
 		a.timeout.Stop()

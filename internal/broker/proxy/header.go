@@ -19,6 +19,7 @@ type Header struct {
 	HasWill       bool             // false if there is no will or the proxying node discarded it
 	Tracks        bool             // whether the proxying node expects proxy frames
 	Discards      bool             // whether the owner should only discard the stored session
+	IsNewSession  bool             // see Connect.MarkNewSession
 	AccessVersion uint64           // version of users and ACL rules that the owner must have
 	Refusal       *mqtt.Error      // why the proxy refuses a reattaching client, or nil
 	Reattach      *ReattachRequest // nil for a new connection
@@ -33,6 +34,7 @@ const (
 	helloReattach
 	helloDiscards
 	helloRefusal
+	helloNewSession
 )
 
 var errHello = errors.New("malformed forwarded CONNECT header")
@@ -59,6 +61,9 @@ func (h *Header) Encode() []byte {
 	if h.Tracks {
 		b[0] |= helloTracks
 	}
+	if h.IsNewSession {
+		b[0] |= helloNewSession
+	}
 	if h.Discards {
 		b[0] |= helloDiscards
 	}
@@ -76,6 +81,7 @@ func (h *Header) Decode(b []byte) error {
 	}
 	h.HasWill, h.Step.Done = b[0]&helloHasWill != 0, b[0]&helloStepDone != 0
 	h.Tracks, h.Discards = b[0]&helloTracks != 0, b[0]&helloDiscards != 0
+	h.IsNewSession = b[0]&helloNewSession != 0
 	r := wire.Decoder{Rest: b[1:]}
 	h.Peer, h.Assigned, h.Step.Method, h.Step.Data = r.Bytes(), r.Text(), r.Text(), append([]byte(nil), r.Bytes()...)
 	h.AccessVersion = r.Uvarint()

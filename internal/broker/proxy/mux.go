@@ -56,6 +56,9 @@ const (
 	// muxDiscardWill reports a normal DISCONNECT that has to wait for the client's last messages.
 	// The body holds the stream's number.
 	muxDiscardWill = 12
+	// muxRetryConnect precedes the end of a stream whose CONNECT should go to the session's next
+	// owner. The body holds the stream's number.
+	muxRetryConnect = 13
 )
 
 // muxTo returns the loop's mux to a node, and starts dialing if there is none.
@@ -122,9 +125,13 @@ func (c *muxClient) HandleControl(t *netpoll.Turn, control []byte) {
 		return
 	}
 	number := binary.LittleEndian.Uint32(control[1:])
-	if control[0] == muxStopPublisher {
-		if u, ok := c.mux.Stream(number).(*upstream); ok {
+	if control[0] == muxStopPublisher || control[0] == muxRetryConnect {
+		switch u, ok := c.mux.Stream(number).(*upstream); {
+		case !ok:
+		case control[0] == muxStopPublisher:
 			u.stopPublisher(t)
+		case u.forwarded != nil:
+			u.forwarded.isWithOwner = false
 		}
 		return
 	}

@@ -227,10 +227,19 @@ func (s *muxServer) replyToProbe(t *netpoll.Turn, number uint32, id string, here
 
 // Confirm asks the proxy whether it still waits for the CONNECT of a paused stream; see
 // ownerRequestsConfirm. If so, confirmed runs with the stream paused again.
-func Confirm(t *netpoll.Turn, c *netpoll.Conn, confirmed func(*netpoll.Turn)) {
-	Send(t, c, []byte{ownerRequestsConfirm})
+func Confirm(t *netpoll.Turn, c *netpoll.Conn, hasSession bool, confirmed func(*netpoll.Turn)) {
+	request := byte(ownerRequestsConfirm)
+	if !hasSession {
+		request |= ownerHasNoSession
+	}
+	Send(t, c, []byte{request})
 	c.SetHandler(&unconfirmed{c.Handler(), c, confirmed})
 	c.Resume()
+}
+
+// RequestRetry sends muxRetryConnect for a stream of this owner, which must be closed next.
+func RequestRetry(t *netpoll.Turn, stream *netpoll.Conn) {
+	stream.Mux().SendControl(t, binary.LittleEndian.AppendUint32([]byte{muxRetryConnect}, stream.StreamNumber()))
 }
 
 // unconfirmed wraps a stream's handler while the owner waits for the proxy's confirmation.

@@ -287,6 +287,9 @@ type upstream stream
 // connection, disconnect the live client and publish its will message.
 const ownerRequestsConfirm = 2
 
+// ownerHasNoSession is added to ownerRequestsConfirm if the CONNECT will create the session.
+const ownerHasNoSession = 1
+
 // Data implements netpoll.Handler. It passes the owner's output to the client. The client's input
 // stays unread until the owner has answered the CONNECT, so that the CONNECT can go to the next
 // owner if this one fails first. To that owner, it is a reconnect.
@@ -301,7 +304,9 @@ func (u *upstream) Data(t *netpoll.Turn, b []byte) (used int, err error) {
 	if !u.confirmed {
 		u.confirmed, used = true, 1
 		Send(t, u.upstream, b[:1])
-		u.forwarded.isWithOwner = !u.forwarded.Reattaches && !u.forwarded.Probe
+		if a := u.forwarded; !a.Reattaches && !a.Probe {
+			a.isWithOwner, a.createsSession = true, a.createsSession || b[0]&ownerHasNoSession != 0
+		}
 	}
 	if u.forwarded != nil && !u.forwarded.Reattaches {
 		if used == len(b) {
@@ -467,9 +472,12 @@ var errPartialPacket = errors.New("forwarding was interrupted after the client h
 
 // Closed implements netpoll.Handler. If the owner has failed or changed, the client's connection is
 // reattached. Otherwise the client's connection is closed along with the stream.
-func (u *upstream) Closed(t *netpoll.Turn, _ error) {
+func (u *upstream) Closed(t *netpoll.Turn, err error) {
 	defer u.group.remove(u) // after Reattach, so that the connection always counts as waiting
 	switch {
+	case u.forwarded != nil && u.forwarded.isWithOwner && err == io.EOF && !u.group.abandoned && !u.upstream.MuxFailed():
+		u.endForwarding() // the owner has ended the connection, for example after a takeover
+		u.socket.Close(t)
 	case u.forwarded != nil:
 		u.forwarded.retry()
 	case u.socket == nil:

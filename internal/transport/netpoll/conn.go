@@ -184,6 +184,9 @@ func (c *Conn) Cork() {
 	c.flags.Or(flagCorked)
 }
 
+// IsCorked reports whether Cork is in effect.
+func (c *Conn) IsCorked() bool { return c.flags.Load()&flagCorked != 0 }
+
 // Uncork tells the loop to write the output that Cork held back.
 func (c *Conn) Uncork() { c.loop.Do(c.uncork) }
 
