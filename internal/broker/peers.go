@@ -109,7 +109,7 @@ type Peers interface {
 	IsConfirmedAlive() bool
 	// IsContested reports whether a retained message from the given connection cannot be ranked
 	// yet, because its client may have connected to another node before the topic got its current
-	// value. That ends when the linked nodes and the node of that value have been heard from.
+	// value. That ends when the nodes that could have such a connection have been heard from.
 	IsContested(topic []byte, sender, connection uint64) bool
 	// IsInMinority reports whether this node and its linked peers lack a majority.
 	IsInMinority() bool

@@ -154,6 +154,7 @@ type peerNode struct {
 	lag        atomic.Pointer[linkLag] // replaced for each link
 	owesDigest atomic.Bool             // retained messages must be compared; see beginRetainedSync
 	watermark  atomic.Uint64           // see frameWatermark
+	linkedAt   atomic.Uint64           // a connection number from the start of the last link
 	missed     missedConnections
 	out        peerStream
 	inbound    inboundPeerStream
@@ -395,6 +396,7 @@ func (n *PeerNodes) Linked(number uint64, s *mesh.Stream) {
 	o.changesSeen, o.changesAcked = 0, 0
 	o.inbound.begin(s)
 	o.lag.Store(new(linkLag))
+	o.linkedAt.Store(n.connects.next(n.self))
 	o.out.link(s)
 	o.out.sendFrame(frameProcess, binary.AppendUvarint(binary.AppendUvarint(binary.AppendUvarint(nil, n.process), o.process), o.inbound.clean))
 	o.out.repeatFence()

@@ -3,6 +3,7 @@ package routing
 import (
 	"cmp"
 	"encoding/binary"
+	"math"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -137,9 +138,16 @@ func (n *PeerNodes) IsContested(topic []byte, sender, connection uint64) bool {
 	if !n.followsUnknownTakeover(sender, connection, current) || n.IsInMinority() {
 		return false
 	}
-	// An unreachable node matters only if the current message is from it. Otherwise each failure
-	// would delay all topics that are written through more than one node.
-	matters := func(o *peerNode) bool { return o.out.linked.Load() || uint8(o.number) == uint8(current) }
+	// An unreachable node is no reason to wait if this node's link to the writer of the current
+	// message has outlasted it. The failure is then not this node's, so its clients had no cause to
+	// leave. Otherwise each failure would delay all topics that are written through several nodes.
+	linkedAt := uint64(math.MaxUint64)
+	for _, o := range *n.all.Load() {
+		if uint8(o.number) == uint8(current) && o.out.linked.Load() {
+			linkedAt = o.linkedAt.Load()
+		}
+	}
+	matters := func(o *peerNode) bool { return o.out.linked.Load() || o.watermark.Load() < linkedAt }
 	return n.releases.bound(sender, n.lastKnownOf(matters, current, watermarkLifetime)) != current
 }
 
