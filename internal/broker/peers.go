@@ -129,6 +129,8 @@ type Peers interface {
 	// because the link to the peer was down. A peer is live if the cluster considers it alive. The
 	// method takes no lock.
 	BuffersForLivePeer() bool
+	// BuffersFor is like BuffersForLivePeer for one node.
+	BuffersFor(node uint64) bool
 	// BuffersMessagesOf reports whether such a buffer holds a message with the given
 	// message.Message.Sender.
 	BuffersMessagesOf(sender uint64) bool

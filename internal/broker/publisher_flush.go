@@ -77,6 +77,12 @@ func (w *Worker) handOverBuffered() {
 	}
 }
 
+// awaitsBuffers reports whether the owner cannot publish for the client yet. An owner that has had
+// no link to this node must catch up first, or its retained messages could rank below earlier ones.
+func (k *connectionTracker) awaitsBuffers() bool {
+	return k.b.peers.BuffersFor(k.Owner) || k.b.peers.BuffersMessagesOf(session.SenderOf(k.clientID))
+}
+
 // advanceFlushes requests one receipt from each peer for all flushes whose messages have left.
 func (b *Broker) advanceFlushes(t *netpoll.Turn) {
 	w, loop := b.worker(t), t.Loop()
@@ -91,7 +97,7 @@ func (b *Broker) advanceFlushes(t *netpoll.Turn) {
 			return true
 		}
 		k, followsBuffers := f.tracker, isBuffering && f.goal != flushReceived
-		if f.until != nil || k.publisher.isBusy() || followsBuffers && b.peers.BuffersMessagesOf(session.SenderOf(k.clientID)) {
+		if f.until != nil || k.publisher.isBusy() || followsBuffers && k.awaitsBuffers() {
 			return false
 		}
 		sent, needsReceipts = append(sent, f), needsReceipts || k.hasQoS0 || followsBuffers

@@ -685,6 +685,8 @@ func TestWillOnceAcrossLostShard(t *testing.T) {
 
 func (p *downPeers) BuffersMessagesOf(uint64) bool { return p.buffers.Load() }
 
+func (*downPeers) BuffersFor(uint64) bool { return false }
+
 func (*downPeers) HandOver(map[uint64]uint64) {}
 
 func (*downPeers) ForgetUnsharedTombstones() {}

@@ -26,9 +26,17 @@ func (n *PeerNodes) isAlive(o *peerNode) bool {
 
 // BuffersForLivePeer implements broker.Peers.
 func (n *PeerNodes) BuffersForLivePeer() bool {
-	return slices.ContainsFunc(*n.all.Load(), func(o *peerNode) bool {
-		return (o.out.buffering.Load() || o.out.resendReceipt.Load() != 0) && n.isAlive(o) && n.isMember(o)
-	})
+	return slices.ContainsFunc(*n.all.Load(), n.buffersFor)
+}
+
+// BuffersFor implements broker.Peers.
+func (n *PeerNodes) BuffersFor(node uint64) bool {
+	o := n.findPeer(node)
+	return o != nil && n.buffersFor(o)
+}
+
+func (n *PeerNodes) buffersFor(o *peerNode) bool {
+	return (o.out.buffering.Load() || o.out.resendReceipt.Load() != 0) && n.isAlive(o) && n.isMember(o)
 }
 
 // BuffersMessagesOf implements broker.Peers.
