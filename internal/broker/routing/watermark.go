@@ -134,11 +134,17 @@ func (n *PeerNodes) KnowsTakeovers() bool {
 
 // IsContested implements broker.Peers.
 func (n *PeerNodes) IsContested(topic []byte, sender, connection uint64) bool {
-	current := n.RetainedVersion(topic)
-	if !n.followsUnknownTakeover(sender, connection, current) || n.IsInMinority() {
+	return n.followsUnknownTakeover(sender, connection, n.RetainedVersion(topic)) && !n.IsInMinority()
+}
+
+// followsUnknownTakeover reports whether another node has retained the version current at a time
+// when it may already have replaced the connection.
+func (n *PeerNodes) followsUnknownTakeover(sender, connection, current uint64) bool {
+	const isWill = 1 << nodeBits
+	if connection == 0 || current <= connection || uint8(current) == uint8(n.self) || current&isWill != 0 {
 		return false
 	}
-	// An unreachable node is no reason to wait if this node's link to the writer of the current
+	// An unreachable node does not count if this node's link to the writer of the current
 	// message has outlasted it. The failure is then not this node's, so its clients had no cause to
 	// leave. Otherwise each failure would delay all topics that are written through several nodes.
 	linkedAt := uint64(math.MaxUint64)
@@ -149,13 +155,6 @@ func (n *PeerNodes) IsContested(topic []byte, sender, connection uint64) bool {
 	}
 	matters := func(o *peerNode) bool { return o.out.linked.Load() || o.watermark.Load() < linkedAt }
 	return n.releases.bound(sender, n.lastKnownOf(matters, current, watermarkLifetime)) != current
-}
-
-// followsUnknownTakeover reports whether another node has retained the version current at a time
-// when it may already have replaced the connection.
-func (n *PeerNodes) followsUnknownTakeover(sender, connection, current uint64) bool {
-	const isWill = 1 << nodeBits
-	return connection != 0 && current > connection && uint8(current) != uint8(n.self) && current&isWill == 0 && n.lastOwned(sender, current) != current
 }
 
 // isSuperseded reports whether the client of a connection has since retained a message on the topic
