@@ -143,6 +143,9 @@ func describeNodeState(n *admin.ClusterNode) string {
 	if n.DiskSlow {
 		state += ", slow disk"
 	}
+	if n.LinkSlow {
+		state += fmt.Sprintf(", slow link (%.0f ms)", n.RoundTrip)
+	}
 	if n.Lagging {
 		state += ", lagging"
 	}

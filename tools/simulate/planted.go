@@ -35,6 +35,13 @@ var plantedFaults = []plantedFault{
 		"n.b.DisconnectNonDurable(last)", ""},
 	{"traffic is not relayed through other nodes", cluster + "relayvianode.go",
 		"range p.relayCandidates() {", "range p.relayCandidates()[:0] {"},
+	{"liveness: a DISCONNECT waits for a dead node, so its will is published", broker + "publisher.go",
+		"isLeaving := kind == mqtt.DISCONNECT && k.isNormalDisconnect(w, b)",
+		"isLeaving := false; if kind == mqtt.DISCONNECT && isAttached && k.b.peers.BuffersForLivePeer() { k.pause(); time.AfterFunc(time.Millisecond, func() { k.socket.Loop().Do(func(*netpoll.Turn) { k.resumeInput() }) }); return 0 }"},
+	{"liveness: a SUBSCRIBE waits for a dead node", broker + "publisher_flush.go",
+		"followsBuffers && k.awaitsBuffers()", "isBuffering && f.goal == flushReceived || followsBuffers && k.awaitsBuffers()"},
+	{"liveness: the failure detector ignores the round trip", cluster + "roundtrip.go",
+		" + int32(2*min(roundTrip, maxRoundTrip)/heartbeatInterval)", ""},
 	{"access: a reattached client briefly has the groups that it had at CONNECT", broker + "handshake_login.go",
 		"\tdefault:\n\t\trights, err := c.review(", `default:
 		if h.reattach != nil && who != nil {

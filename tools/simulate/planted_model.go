@@ -24,7 +24,7 @@ var modelFaults = []plantedFault{
 		"if c.awaitsEarlierPublishes(", "if !PLANTED && c.awaitsEarlierPublishes("},
 	{replacedConnection, broker + "publish.go", "if client.hasFlag(takenOver) {", "if !PLANTED && client.hasFlag(takenOver) {"},
 	{replacedConnection, broker + "publish.go", "if w.peers != nil && !w.work.isMember {", "if (!PLANTED || p.QoS > 0) && w.peers != nil && !w.work.isMember {"},
-	{replacedConnection, routing + "watermark.go", "if o := n.findPeer(node); o != nil {", "if o := n.findPeer(node); !PLANTED && o != nil {"},
+	{replacedConnection, routing + "watermark.go", "o != nil && includes(o) {", "!PLANTED && o != nil && includes(o) {"},
 	{"the survivors of a lost node keep different retained messages", routing + "nodefailure.go",
 		"if survivor != o {", "if !PLANTED && survivor != o {"},
 	{"only the first SUBACK waits for a commit", broker + "durable.go",

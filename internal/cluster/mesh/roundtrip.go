@@ -169,5 +169,5 @@ func (m *Mesh) IsFlapping(node uint64) bool {
 	return p.flaps.isOnProbation()
 }
 
-// FailureTimeout returns Options.FailureTimeout.
-func (m *Mesh) FailureTimeout() time.Duration { return m.o.FailureTimeout }
+// IsSlow reports whether a node has a link whose round trip exceeds Options.FailureTimeout.
+func (m *Mesh) IsSlow(node uint64) bool { return m.Up(node) && m.RoundTrip(node) > m.o.FailureTimeout }

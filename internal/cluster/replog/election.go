@@ -127,14 +127,14 @@ func (g *Group) campaignGap() int {
 
 // ticksOfRoundTrips returns how many ticks n round trips to the farthest live voter take.
 func (g *Group) ticksOfRoundTrips(n int) int {
-	network, ok := g.host.opt.Transport.(RoundTripReporter)
-	if !ok {
+	roundTrip := g.host.opt.RoundTrip
+	if roundTrip == nil {
 		return 0
 	}
 	var longest time.Duration
 	for _, id := range g.conf().voters() {
 		if node := g.nodeOf(id); !g.host.isDown(node) {
-			longest = max(longest, network.RoundTrip(node))
+			longest = max(longest, roundTrip(node))
 		}
 	}
 	return int(time.Duration(n) * longest / g.host.opt.Tick)

@@ -2,7 +2,6 @@ package replog
 
 import (
 	"io"
-	"time"
 
 	"go.etcd.io/raft/v3/raftpb"
 )
@@ -213,11 +212,4 @@ func (m AckMode) String() string {
 		return "leader"
 	}
 	return "unknown"
-}
-
-// RoundTripReporter is a Transport that knows the latency of its links. The timeouts of elections
-// and leadership transfers then grow with it.
-type RoundTripReporter interface {
-	// RoundTrip returns the round trip to a node, or 0 if it is unknown. It must not block.
-	RoundTrip(node uint64) time.Duration
 }

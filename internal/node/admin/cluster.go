@@ -57,6 +57,8 @@ type ClusterNode struct {
 	// RoundTrip is the round-trip time to the node in milliseconds. It is 0 for the responding
 	// node.
 	RoundTrip float64 `json:"round_trip_ms"`
+	// LinkSlow reports whether the round trip to the node exceeds cluster.failure_timeout.
+	LinkSlow bool `json:"link_slow,omitempty"`
 	// SupportedLevel is the highest feature level that the node is known to support.
 	SupportedLevel int `json:"supported_feature_level"`
 }
@@ -114,7 +116,7 @@ func (a *api) cluster(_ context.Context, in *struct {
 			Drained: slices.Contains(drained, n.Number), OutOfSync: f.OutOfSync, Lag: f.LagTime.Milliseconds(), RoundTrip: monitor.Milliseconds(distances[n.Number].RoundTrip),
 			SupportedLevel: max(out.FeatureLevel, int(a.Replicas.SupportedLevel(n.Number))),
 			Zone:           table.NodeSettings[n.Number].Zone, DiskLow: diskLow, Lagging: lagging, DiskSlow: a.Replicas.HasSlowDisk(n.Number),
-			NotServing: !a.Replicas.IsServing(n.Number),
+			NotServing: !a.Replicas.IsServing(n.Number), LinkSlow: a.Member.Mesh().IsSlow(n.Number),
 		})
 	}
 	return out, nil

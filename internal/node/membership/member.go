@@ -10,6 +10,7 @@ import (
 	"net"
 	"slices"
 	"sync/atomic"
+	"time"
 
 	"github.com/millrace-mq/millrace/internal/broker/routing"
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
@@ -253,6 +254,14 @@ func (m *LocalMember) Transport() replog.Transport {
 		return nil
 	}
 	return m.mesh
+}
+
+// RoundTrip is like mesh.Mesh.RoundTrip. It returns 0 on a standalone node.
+func (m *LocalMember) RoundTrip(node uint64) time.Duration {
+	if m.mesh == nil {
+		return 0
+	}
+	return m.mesh.RoundTrip(node)
 }
 
 // Connect starts the links to the peers and fills in the cluster-related fields of o.

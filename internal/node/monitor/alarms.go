@@ -120,7 +120,7 @@ func (a *alarms) checkCluster(p *Sources) {
 			a.add("node_down", "critical", n.Name, "the links to the node keep failing; check the network, or raise cluster.failure_timeout if it stalls")
 		case !m.Mesh().Up(n.Number):
 			a.add("node_down", "critical", n.Name, "the node is unreachable")
-		case trip > m.Mesh().FailureTimeout():
+		case m.Mesh().IsSlow(n.Number):
 			a.add("link_slow", "warning", n.Name, "a round trip to the node takes %v, which delays connects, subscriptions and retained messages; if you expect that, raise cluster.failure_timeout above it", trip.Round(time.Millisecond))
 		}
 		diskLow, lagging := p.Store.Replicas.NodeHealth(n.Number)
