@@ -106,6 +106,7 @@ type Mesh struct {
 // New returns a Mesh. It makes no connections until Start is called.
 func New(o Options) *Mesh {
 	o.MaxQueuedBytes = cmp.Or(o.MaxQueuedBytes, 64<<20)
+	o.FailureTimeout = max(o.FailureTimeout, minMissedBeats*heartbeatInterval)
 	if o.RollbackDetector == nil {
 		o.RollbackDetector = &RollbackDetector{}
 	}
