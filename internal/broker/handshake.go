@@ -62,7 +62,10 @@ func (h *handshake) runStep(w *Worker, step handshakeStep) error {
 		return h.applyConnectRateLimit(w)
 	case stepPacing: // can wait while the cluster is overloaded
 		return h.awaitCapacity(w)
-	case stepReview:
+	case stepReview: // a reattachment can wait for a new link
+		if h.awaitAnnouncements(w) {
+			return nil
+		}
 		return h.checkReview(w)
 	case stepFindOwner: // can wait for the session's owner, which may take the connection
 		h.forwardToOwner(w)

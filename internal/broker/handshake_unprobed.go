@@ -3,8 +3,10 @@ package broker
 import (
 	"hash/maphash"
 	"sync"
+	"time"
 
 	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 )
 
 // A Clean Start is accepted even if the shard's owner does not answer its probe. The stored session
@@ -61,4 +63,18 @@ func (h *handshake) refuseIfReplaced() {
 	if r := h.reattach; r != nil && h.refusal == nil && h.c.b.unprobed.hasReplaced(h.id(), h.loginUser(), r.ConnectionNumber) {
 		h.refusal = errTakenOver
 	}
+}
+
+// awaitAnnouncements suspends a reattachment, and returns true, while an unprobed connect that has
+// replaced it may be in transit.
+func (h *handshake) awaitAnnouncements(w *Worker) bool {
+	const recheckAfter = 2 * time.Millisecond
+	if h.reattach == nil || w.b.peers == nil || !w.b.peers.AwaitsAnnouncements() {
+		return false
+	}
+	own := h.wait(stepReview)
+	time.AfterFunc(recheckAfter, func() { // fires once
+		own.c.do(func(t *netpoll.Turn) { own.resume(own.c.b.worker(t), nil) })
+	})
+	return true
 }

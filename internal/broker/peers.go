@@ -111,6 +111,10 @@ type Peers interface {
 	// yet, because its client may have connected to another node before the topic got its current
 	// value. That ends when the nodes that could have such a connection have been heard from.
 	IsContested(topic []byte, sender, connection uint64) bool
+	// AwaitsAnnouncements reports whether a peer has just linked, and may have accepted clients
+	// without waiting for this node whose announcements are still on their way. That lasts a round
+	// trip, and at most a second.
+	AwaitsAnnouncements() bool
 	// IsInMinority reports whether this node and its linked peers lack a majority.
 	IsInMinority() bool
 	// ReportLostConnection tells all nodes that the client has caused the end of the connection

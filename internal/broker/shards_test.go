@@ -687,6 +687,8 @@ func (p *downPeers) BuffersMessagesOf(uint64) bool { return p.buffers.Load() }
 
 func (*downPeers) BuffersFor(uint64) bool { return false }
 
+func (*downPeers) AwaitsAnnouncements() bool { return false }
+
 func (*downPeers) HandOver(map[uint64]uint64) {}
 
 func (*downPeers) ForgetUnsharedTombstones() {}

@@ -114,6 +114,14 @@ func (n *PeerNodes) AnnounceUnprobed(clientID, user string) {
 	}
 }
 
+// AwaitsAnnouncements implements broker.Peers.
+func (n *PeerNodes) AwaitsAnnouncements() bool {
+	return slices.ContainsFunc(*n.all.Load(), func(o *peerNode) bool {
+		deadline := o.greetingDeadline.Load()
+		return deadline != 0 && n.connects.next(n.self) < deadline
+	})
+}
+
 func appendClient(b []byte, clientID string, number uint64) []byte {
 	return wire.AppendBytes(binary.AppendUvarint(b, number), clientID)
 }

@@ -155,9 +155,12 @@ type peerNode struct {
 	owesDigest atomic.Bool             // retained messages must be compared; see beginRetainedSync
 	watermark  atomic.Uint64           // see frameWatermark
 	linkedAt   atomic.Uint64           // a connection number from the start of the last link
-	missed     missedConnections
-	out        peerStream
-	inbound    inboundPeerStream
+	// greetingDeadline is a connection number until which reattachments wait for the peer to
+	// confirm a new link, or 0.
+	greetingDeadline atomic.Uint64
+	missed           missedConnections
+	out              peerStream
+	inbound          inboundPeerStream
 	// tombstones is the peer's latest tombstone report, or nil. It is guarded by
 	// PeerNodes.tombstones.mu.
 	tombstones *tombstoneDigests
@@ -397,6 +400,7 @@ func (n *PeerNodes) Linked(number uint64, s *mesh.Stream) {
 	o.inbound.begin(s)
 	o.lag.Store(new(linkLag))
 	o.linkedAt.Store(n.connects.next(n.self))
+	o.greetingDeadline.Store(o.linkedAt.Load() + uint64(claimTime.Microseconds())<<nodeBits)
 	o.out.link(s)
 	o.out.sendFrame(frameProcess, binary.AppendUvarint(binary.AppendUvarint(binary.AppendUvarint(nil, n.process), o.process), o.inbound.clean))
 	o.out.repeatFence()
@@ -420,6 +424,7 @@ func (n *PeerNodes) Lost(number uint64) {
 	o := n.node(number)
 	o.diskLow.Store(false)
 	o.isVacant.Store(false)
+	o.greetingDeadline.Store(0)
 	o.memoryRefusal.Store(nil)
 	n.handleShardsLeft(o, allShards)
 	if o.process != 0 {
@@ -492,7 +497,9 @@ func (n *PeerNodes) handleFrame(o *peerNode, kind byte, r *frameReader) {
 		o.inbound.refusing.And(^r.Uvarint())
 	case frameKnown:
 		known := r.Uvarint()
-		o.out.handleFilterAck(known)
+		if o.out.handleFilterAck(known) {
+			o.greetingDeadline.Store(0)
+		}
 		if o.caughtUp != 0 && known >= o.caughtUp {
 			o.caughtUp = 0
 			n.unsent.remove(o.number)
@@ -508,6 +515,7 @@ func (n *PeerNodes) handleFrame(o *peerNode, kind byte, r *frameReader) {
 	case frameStarting:
 		n.wills.recordStarting(o, r.Uvarint())
 		o.isStarting.Store(true)
+		o.greetingDeadline.Store(0)
 		o.parked.Store(0)
 		o.markSynced()
 	case frameDigest, frameDiffering, frameSliceDigests, frameComplete:

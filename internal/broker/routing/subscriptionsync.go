@@ -107,9 +107,10 @@ func (n *PeerNodes) WaitFiltersKnown(ctx context.Context, number uint64) bool {
 }
 
 // handleFilterAck records how many filter changes the peer has acknowledged, and notifies the
-// waiters for those changes.
-func (ps *peerStream) handleFilterAck(changes uint64) {
+// waiters for those changes. It reports whether the peer has confirmed the link's initial frames.
+func (ps *peerStream) handleFilterAck(changes uint64) (isGreeted bool) {
 	ps.mu.Lock()
+	isGreeted = ps.greeted != 0 && changes >= ps.greeted
 	ps.known = changes
 	if changes >= ps.resendReceipt.Load() {
 		ps.resendReceipt.Store(0)
@@ -127,6 +128,7 @@ func (ps *peerStream) handleFilterAck(changes uint64) {
 	for _, q := range done {
 		q.recordAck()
 	}
+	return isGreeted
 }
 
 // WaitReceived blocks until the given peer has processed everything that this node has sent to it
