@@ -659,6 +659,7 @@ func (ps *partitionSender) handleResults(list []sendResult, onSettled func()) {
 	}
 	if room || keyWantsMore {
 		ps.consumer.NotifyRoom(ps.p)
+		ps.p.Wake() // the result of the scout's message settles nothing
 	}
 	switch {
 	case onSettled != nil || has >= maxWindow/2 || keyWantsMore:
