@@ -68,7 +68,7 @@ func New(b *broker.Broker, o Options) *Queues {
 func (q *Queues) Use(set *queues.Set) {
 	q.set = set
 	if node, isClustered := set.ClusterNode(); isClustered {
-		q.origins.init(node, q.o.Clock.Now())
+		q.origins.init(node)
 	}
 }
 

@@ -1,6 +1,7 @@
 package queueing
 
 import (
+	"math/rand/v2"
 	"slices"
 	"sync"
 
@@ -18,13 +19,13 @@ type resendOrigins struct {
 	open []uint64 // the first number of each batch without an outcome, in ascending order
 }
 
-// init must be called before next. now is the node time in milliseconds.
-func (o *resendOrigins) init(node uint64, now int64) {
+// init must be called before next.
+func (o *resendOrigins) init(node uint64) {
 	const nodeLanes = 1 << 31 // above the lanes of outboxes
 	o.lane = nodeLanes | uint32(node)
-	// Partitions still have the last numbers of the previous process, which used fewer than this
-	// many in each millisecond.
-	o.last = uint64(now) << 16
+	// Partitions still have the last numbers of earlier processes. The time cannot tell processes
+	// apart, because it can go back after a power loss.
+	o.last = rand.Uint64N(1 << 59)
 }
 
 // next returns the origin for a message that is added to b.
