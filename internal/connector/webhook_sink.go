@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strconv"
 	"sync"
+	"time"
 
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/platform/wake"
@@ -20,6 +21,9 @@ const (
 	maxBatchBytes = 512 << 10
 	// maxUploadBytes is the payload size in flight above which no more requests start.
 	maxUploadBytes = 4 << 20
+	// attemptDelay is how long a request without a response keeps the next one from starting while
+	// the concurrency is low. RFC 8305, section 5, staggers connection attempts by the same time.
+	attemptDelay = 250 * time.Millisecond
 )
 
 // webhookSink sends concurrent HTTP requests. Messages with the same partition key form a lane.
@@ -38,8 +42,10 @@ type webhookSink struct {
 	ready     []*lane // lanes that can start a request, in order
 	requests  int     // requests in flight
 	uploading int     // their payload bytes
-	// concurrency limits requests. It starts at one, grows with each success and halves with each
-	// failure, so that an endpoint that is down gets few requests.
+	recent    int     // requests that started less than attemptDelay ago
+	// concurrency limits recent. It starts at one, grows with each success and halves with each
+	// failure, so that an endpoint that is down gets few requests. Older requests do not count,
+	// because those of stuck keys would otherwise prevent the first success.
 	concurrency       int
 	failure           error // why no more requests start
 	isSuspectsFailure bool  // failure is that of a message with isRetriedAlone
@@ -110,12 +116,13 @@ func (s *webhookSink) send(_ context.Context, list []*outgoingMessage) error {
 
 // dispatch starts requests for the ready lanes. The caller must hold mu.
 func (s *webhookSink) dispatch() {
-	for len(s.ready) > 0 && s.requests < s.concurrency && s.uploading < maxUploadBytes && s.failure == nil && s.ctx.Err() == nil {
+	for len(s.ready) > 0 && s.hasRoom() && s.failure == nil && s.ctx.Err() == nil {
 		lanes, list, size := s.takeBatch()
 		if len(list) == 0 {
 			continue
 		}
 		s.requests, s.uploading = s.requests+1, s.uploading+size
+		stopCounting := s.countRecent()
 		s.running.Go(func() { // exits after one request
 			header, body := s.encodeRequest(list)
 			_, err := s.post(s.ctx, header, body, s.w.timeoutForUpload(size))
@@ -125,10 +132,35 @@ func (s *webhookSink) dispatch() {
 			s.mu.Lock()
 			defer s.mu.Unlock()
 			s.requests, s.uploading = s.requests-1, s.uploading-size
+			stopCounting()
 			if s.ctx.Err() == nil {
 				s.complete(lanes, list, err)
 			}
 		})
+	}
+}
+
+func (s *webhookSink) maxRequests() int { return cmp.Or(s.c.o.Concurrency, defaultConcurrency) }
+
+// hasRoom reports whether the limits allow another request. The caller must hold mu.
+func (s *webhookSink) hasRoom() bool {
+	return s.recent < s.concurrency && s.requests < s.maxRequests() && s.uploading < maxUploadBytes
+}
+
+// countRecent counts a new request in s.recent, until attemptDelay has passed or stop is called.
+// The callers of both functions must hold mu.
+func (s *webhookSink) countRecent() (stop func()) {
+	s.recent++
+	release := sync.OnceFunc(func() { s.recent-- })
+	timer := time.AfterFunc(attemptDelay, func() {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		release()
+		s.dispatch()
+	})
+	return func() {
+		timer.Stop()
+		release()
 	}
 }
 
@@ -163,7 +195,7 @@ func (s *webhookSink) takeBatch() (lanes []*lane, list []*outgoingMessage, size 
 // complete handles the outcome of a request. The caller must hold mu.
 func (s *webhookSink) complete(lanes []*lane, list []*outgoingMessage, err error) {
 	if err == nil {
-		s.concurrency = min(s.concurrency+1, cmp.Or(s.c.o.Concurrency, defaultConcurrency))
+		s.concurrency = min(s.concurrency+1, s.maxRequests())
 		s.finish(lanes, list)
 	} else if isSuspect := list[0].isRetriedAlone; s.failure == nil || s.isSuspectsFailure {
 		// The failure of another message puts the endpoint in doubt, and clears the suspect.

@@ -122,6 +122,25 @@ func TestBacklogOfHungTopicDelaysNoOtherTopic(t *testing.T) {
 	}
 }
 
+// The messages of a stuck key are the oldest, so a sender that starts anew meets them first.
+func TestHungFirstRequestsDelayNoOtherTopic(t *testing.T) {
+	const others = 200
+	var hanging atomic.Int64
+	hook := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		if body, _ := io.ReadAll(r.Body); strings.Contains(string(body), "hangs") {
+			hanging.Add(1)
+			<-r.Context().Done()
+		}
+	}))
+	t.Cleanup(hook.Close)
+	s := startSite(t, "url="+hook.URL, "out=#", "timeout=10m")
+	s.publish("hung/1", "hangs")
+	s.publish("hung/2", "hangs")
+	waitUntil(t, "a request hangs", func() bool { return hanging.Load() > 0 })
+	s.publishNumbers(others, 5)
+	waitUntil(t, "the other topics are sent", func() bool { return s.state().Sent == others })
+}
+
 func TestHungWebhookIsWaiting(t *testing.T) {
 	var requests atomic.Int64
 	hook := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
