@@ -302,7 +302,7 @@ func (h *connHandover) RunTask(t *Turn) {
 // adopt creates a Conn for fd on this loop and registers it with epoll. The argument a is nil if a
 // Listener accepted the connection.
 func (l *Loop) adopt(ln *Listener, fd int32, a *AdoptedConn) {
-	l.gens = max(1, (l.gens+1)&(1<<31-1))
+	l.gens = max(1, l.gens+1)
 	c := &Conn{loop: l, fd: fd, gen: l.gens}
 	c.flags.Store(uint32(ln.index) << listenerShift)
 	if !l.poller.table.set(c) {

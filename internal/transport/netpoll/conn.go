@@ -31,10 +31,11 @@ type Conn struct {
 	flags        atomic.Uint32
 	backlogBytes atomic.Int32 // backlog: bytes that the kernel has not accepted yet
 
-	mu  sync.Mutex
-	out *outputBuffer // guarded by mu; nil if nothing is pending
-	fd  int32         // guarded by mu; -1 if closed or not driven by epoll
-	gen uint32        // generation, which detects descriptor reuse; immutable
+	mu      sync.Mutex
+	out     *outputBuffer // guarded by mu; nil if nothing is pending
+	fd      int32         // guarded by mu; -1 if closed or not driven by epoll
+	gen     uint16        // generation, which detects descriptor reuse within a loop; immutable
+	written uint16        // bytes written, modulo 65536; owned by the goroutine that set flagBusy
 }
 
 // Bits of Conn.flags. The remaining upper bits hold the index of the listener.

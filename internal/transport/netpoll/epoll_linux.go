@@ -150,8 +150,8 @@ func (e *epoll) dispatch(l *Loop) {
 		case number&listenerEvents != 0:
 			l.acceptAll(int(number &^ listenerEvents))
 		default:
-			switch c := l.poller.table.get(ev.Fd, uint32(ev.Pad)); {
-			case c == nil:
+			switch c := l.poller.table.get(ev.Fd, uint16(ev.Pad)); {
+			case c == nil || c.loop != l: // closed; each loop counts its own generations
 			case ev.Events&(unix.EPOLLRDHUP|unix.EPOLLHUP) == 0 || l.admitBulkWork():
 				l.countEvent(ev.Fd)
 				l.handleEvents(c, ev.Events)

@@ -33,7 +33,7 @@ func (t *fdTable) set(c *Conn) bool {
 
 // get returns the connection with the given descriptor and generation, or nil if it has been
 // closed.
-func (t *fdTable) get(fd int32, gen uint32) *Conn {
+func (t *fdTable) get(fd int32, gen uint16) *Conn {
 	p := t.pages[int(fd)/pageSize].Load()
 	if p == nil {
 		return nil

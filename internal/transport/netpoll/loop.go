@@ -57,7 +57,7 @@ type Loop struct {
 	// silentStart is the number of entries at the start of l.silent whose connections have since
 	// become active or closed.
 	silentStart int
-	gens        uint32
+	gens        uint16
 	ended       bool
 
 	jobs      []Job // unfinished jobs, in the order of their next steps

@@ -223,7 +223,7 @@ func (c *Conn) flush(t *Turn) {
 	t.calls.Writes++
 	if len(o.segs) == 1 && c.ext == nil {
 		b := o.segs[0].Bytes()
-		n, err := sysWrite(fd, b)
+		n, err := sysWrite(fd, b, c.endsRecord(len(b)))
 		if n < len(b) {
 			o.appendSegment(t, o.segs[0], n)
 			err = shortWriteError(err)
@@ -232,7 +232,7 @@ func (c *Conn) flush(t *Turn) {
 		return
 	}
 	bufs := c.pieces(t, o)
-	n, err := writev(fd, bufs)
+	n, err := c.writev(fd, bufs)
 	o.appendUnwritten(t, bufs, n)
 	clear(bufs)
 	c.requeueUnwritten(t, o, err)
@@ -256,7 +256,7 @@ func (c *Conn) writeBytes(t *Turn, b []byte) {
 	c.mu.Unlock()
 	o := t.getOutput()
 	t.calls.Writes++
-	n, err := sysWrite(fd, b)
+	n, err := sysWrite(fd, b, c.endsRecord(len(b)))
 	if n < len(b) {
 		o.appendCopy(b[n:])
 		err = shortWriteError(err)
@@ -300,13 +300,13 @@ func (c *Conn) uncork(t *Turn) {
 
 // writev writes up to maxGather buffers in one system call. A short write returns errAgain, because
 // it means that the send buffer is full.
-func writev(fd int32, bufs [][]byte) (int, error) {
+func (c *Conn) writev(fd int32, bufs [][]byte) (int, error) {
 	bufs = bufs[:min(len(bufs), maxGather)]
 	want := 0
 	for _, b := range bufs {
 		want += len(b)
 	}
-	n, err := sysWritev(fd, bufs)
+	n, err := sysWritev(fd, bufs, c.endsRecord(want))
 	if n < want {
 		err = shortWriteError(err)
 	}
@@ -358,7 +358,7 @@ func (c *Conn) writeBacklogAndUnlock(t *Turn, err error) {
 		c.mu.Unlock()
 		var n int
 		t.calls.Writes++
-		n, err = writev(fd, bufs)
+		n, err = c.writev(fd, bufs)
 		clear(bufs)
 		t.bufs = bufs
 		c.mu.Lock()

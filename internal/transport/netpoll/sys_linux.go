@@ -48,13 +48,20 @@ func sysEnded(fd int32) bool {
 	return n == 0 && e == 0
 }
 
+// sendFlags returns the flags for a write. With MSG_NOSIGNAL, a broken connection returns an error
+// instead of raising SIGPIPE. For endsRecord, see Conn.endsRecord.
+func sendFlags(endsRecord bool) uintptr {
+	if endsRecord {
+		return unix.MSG_NOSIGNAL | unix.MSG_DONTWAIT | unix.MSG_EOR
+	}
+	return unix.MSG_NOSIGNAL | unix.MSG_DONTWAIT
+}
+
 // sysWrite writes as much of b as the kernel accepts without blocking.
-func sysWrite(fd int32, b []byte) (int, error) {
+func sysWrite(fd int32, b []byte, endsRecord bool) (int, error) {
 	for {
-		// Use sendto with MSG_NOSIGNAL, so that a broken connection returns an error instead of
-		// raising SIGPIPE.
 		n, _, e := syscall.RawSyscall6(unix.SYS_SENDTO, uintptr(fd), uintptr(unsafe.Pointer(unsafe.SliceData(b))), uintptr(len(b)),
-			unix.MSG_NOSIGNAL|unix.MSG_DONTWAIT, 0, 0)
+			sendFlags(endsRecord), 0, 0)
 		if e == 0 {
 			return int(n), nil
 		}
@@ -66,7 +73,7 @@ func sysWrite(fd int32, b []byte) (int, error) {
 
 // sysWritev writes as much of bufs as the kernel accepts without blocking. There must be at most
 // maxGather buffers.
-func sysWritev(fd int32, bufs [][]byte) (int, error) {
+func sysWritev(fd int32, bufs [][]byte, endsRecord bool) (int, error) {
 	var iov [maxGather]unix.Iovec
 	count := 0
 	for _, b := range bufs {
@@ -79,8 +86,10 @@ func sysWritev(fd int32, bufs [][]byte) (int, error) {
 	if count == 0 {
 		return 0, nil
 	}
+	msg := unix.Msghdr{Iov: &iov[0]}
+	msg.SetIovlen(count)
 	for {
-		n, _, e := syscall.RawSyscall(unix.SYS_WRITEV, uintptr(fd), uintptr(unsafe.Pointer(&iov)), uintptr(count))
+		n, _, e := syscall.RawSyscall(unix.SYS_SENDMSG, uintptr(fd), uintptr(unsafe.Pointer(&msg)), sendFlags(endsRecord))
 		if e == 0 {
 			return int(n), nil
 		}

@@ -35,8 +35,8 @@ func (ln *Listener) closeEpoll() {}
 func controlMode(fs.FileMode) func(network, address string, raw syscall.RawConn) error { return nil }
 
 func sysRead(int32, []byte) (int, error)                   { return 0, errors.ErrUnsupported }
-func sysWrite(int32, []byte) (int, error)                  { return 0, errors.ErrUnsupported }
-func sysWritev(int32, [][]byte) (int, error)               { return 0, errors.ErrUnsupported }
+func sysWrite(int32, []byte, bool) (int, error)            { return 0, errors.ErrUnsupported }
+func sysWritev(int32, [][]byte, bool) (int, error)         { return 0, errors.ErrUnsupported }
 func sysAddress(int32, bool, string, *AddrBuffer) net.Addr { return nil }
 func sysWatch(*Conn)                                       {}
 func sysShut(int32)                                        {}

@@ -4,8 +4,8 @@ package netpoll
 // gives its socket only what that can send soon. Once the socket is full, further output waits
 // unframed and unencrypted, so that SendUrgent can still get ahead of it.
 //
-// An urgent send follows at most maxUnsent bytes in the kernel, about two quanta, and the sends
-// that have crossed these limits.
+// An urgent send follows at most maxUnsent bytes and one record in the kernel, about one quantum,
+// and the sends that have crossed these limits.
 
 const (
 	// maxUnsent is TCP_NOTSENT_LOWAT: a socket takes no more while it has this many unsent bytes.
@@ -13,6 +13,8 @@ const (
 	// outputQuantum is the number of bytes after which a connection is written within a turn. It is
 	// also the amount of waiting output that is passed on at a time.
 	outputQuantum = 16 << 10
+	// recordSize is the number of bytes after which a write ends a record.
+	recordSize = 8 << 10
 	// maxWaitingPiece is the size up to which small sends are joined while they wait.
 	maxWaitingPiece = outputQuantum / 4
 	// maxRefills is the number of quanta that one connection writes for one event.
@@ -41,6 +43,15 @@ func (c *Conn) SendUrgent(t *Turn, s ArenaSlice) { c.send(t, s, sendUrgent) }
 // SendContinuation is like Send for the next part of a packet, which SendUrgent never interrupts.
 // The caller must not call SendUrgent before it has sent the last part.
 func (c *Conn) SendContinuation(t *Turn, s ArenaSlice) { c.send(t, s, sendContinuation) }
+
+// endsRecord counts a write of n bytes, and reports whether it should have the flag MSG_EOR. Linux
+// checks maxUnsent only when it starts a new socket buffer, and otherwise fills the last one up to
+// 64 KiB. The flag ends that buffer. Setting it on every write would keep small ones from sharing a
+// TCP segment. The caller must have set flagBusy.
+func (c *Conn) endsRecord(n int) bool {
+	c.written += uint16(n)
+	return int(c.written%recordSize) < n
+}
 
 // mustWait reports whether new output has to wait. The caller must hold mu, and c.out must be set.
 func (c *Conn) mustWait() bool {
