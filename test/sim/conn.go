@@ -346,7 +346,7 @@ func (c *connDirection) drop() {
 	defer c.mu.Unlock()
 	c.closed = true
 	c.dropped = true
-	c.inFlight = nil
+	c.inFlight, c.stuck = nil, time.Time{}
 	c.changed.Broadcast()
 	c.net.removeWire(c)
 }
