@@ -89,8 +89,11 @@ func (w *World) runPublisher(p *PlannedClient) {
 		}
 		backlog := len(s.open)
 		s.resendUnanswered()
-		for w.publishCtx.Err() == nil && s.conn.Err() == nil {
-			for i := 0; i < max(p.Burst, 1) && (p.Window == 0 || len(s.open) < p.Window); i++ {
+		// A full queue closes an MQTT 3.1.1 connection. With a new burst for each reconnect, the
+		// publisher would exceed its planned rate, and its backlog could never shrink.
+		isBehind := p.V311 && p.Burst > 1 && backlog >= p.Burst
+		for ; w.publishCtx.Err() == nil && s.conn.Err() == nil; isBehind = false {
+			for i := 0; !isBehind && i < max(p.Burst, 1) && (p.Window == 0 || len(s.open) < p.Window); i++ {
 				s.sendNext()
 			}
 			for left := s.choosePause(); left > 0 && s.conn.Err() == nil; left -= pollInterval {
