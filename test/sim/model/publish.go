@@ -336,6 +336,12 @@ func (b *Broker) checkOrder(s *session, r *receipt) {
 	if m.wasResent() && m.Expiry > 0 && b.now() > m.begin+m.Expiry {
 		return
 	}
+	// The first copy was sent at QoS 0, which a disconnect loses. This copy comes from the resend.
+	if m.wasResent() && r.QoS > 0 && slices.ContainsFunc(r.live, func(sub Subscription) bool {
+		return s.subscriptions[sub.Filter].may(m.begin, m.lastSent, func(sub Subscription) bool { return sub.QoS == 0 })
+	}) {
+		return
+	}
 	for _, earlier := range s.received {
 		next := earlier.message
 		isOrdered := next.from == m.from || next.from.client == m.from.client && m.end < next.begin
