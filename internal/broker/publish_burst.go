@@ -17,7 +17,9 @@ import (
 // observable result is the same as publishing the messages one by one.
 const (
 	burstMessages = 64
-	burstBytes    = 32 << 10 // maximum total packet size of a burst
+	// burstBytes is the maximum total packet size of a burst. A receiver gets a burst in one send,
+	// which a response on a slow link cannot overtake.
+	burstBytes = 8 << 10
 )
 
 // burstState holds the fields of a Publication that are used for bursts.

@@ -256,6 +256,22 @@ func TestBurstIsRoutedOnce(t *testing.T) {
 	}
 }
 
+// A receiver gets a burst in one send. On a slow link, a PINGRESP can wait behind two of them and
+// about 40 KiB of other output, which must add up to less than 64 KiB.
+func TestBurstIsSmallEnoughToBeOvertaken(t *testing.T) {
+	r := newRig(t, nil)
+	r.dial(t, mqtt.V311, "publisher", nil)
+	m := mqtt.Publish{Topic: []byte("t"), Payload: make([]byte, 1000)}
+	packet, connection, used := m.Append(nil, mqtt.V311), r.link("publisher"), make(chan int)
+	connection.do(func(turn *netpoll.Turn) {
+		connection.Data(turn, packet)
+		used <- connection.publishBurst(r.worker(turn), packet[3:], bytes.Repeat(packet, burstMessages))
+	})
+	if n := <-used; n == 0 || n > 12<<10 {
+		t.Errorf("a burst has %d bytes, want 1 to %d", n, 12<<10)
+	}
+}
+
 // With a topic alias, tiny incoming packets expand into large outgoing ones. The outbound buffer
 // limit must still apply.
 func TestAliasedBurstRespectsOutboundBuffer(t *testing.T) {

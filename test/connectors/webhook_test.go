@@ -122,7 +122,7 @@ func TestBacklogOfHungTopicDelaysNoOtherTopic(t *testing.T) {
 	}
 }
 
-// The messages of a stuck key are the oldest, so a sender that starts anew meets them first.
+// The messages of a stuck key are the oldest, so a restarted sender reads them first.
 func TestHungFirstRequestsDelayNoOtherTopic(t *testing.T) {
 	const others = 200
 	var hanging atomic.Int64

@@ -17,7 +17,7 @@ const (
 	recordSize = 8 << 10
 	// maxWaitingPiece is the size up to which small sends are joined while they wait.
 	maxWaitingPiece = outputQuantum / 4
-	// maxRefills is the number of quanta that one connection writes for one event.
+	// maxRefills is how many times one event lets a connection write outputQuantum bytes.
 	maxRefills = 16
 )
 
