@@ -143,11 +143,11 @@ func (s *Store) Sync() error {
 	if err := s.db.Flush(); err != nil {
 		return w.abort(fmt.Errorf("session store: failed to flush tables: %w", err))
 	}
-	s.write.Lock()
+	s.write.lock()
 	for i, index := range w.written {
 		s.flushed[i].Store(min(index, s.machines[i].written)) // the latter is lower after Discard
 	}
-	s.write.Unlock()
+	s.write.unlock()
 	s.flushes.Add(1)
 	if w.total >= min(largeFlush, s.flushThreshold) {
 		s.hadBurst.Store(true)
@@ -161,8 +161,8 @@ func (s *Store) Flushes() int64 { return s.flushes.Load() }
 // collectUnreferenced makes the next write of the blobs delete those without a reference. The
 // caller must hold Store.flush until that write.
 func (s *Store) collectUnreferenced() {
-	s.write.Lock()
-	defer s.write.Unlock()
+	s.write.lock()
+	defer s.write.unlock()
 	m := s.machines[blobShard]
 	m.unreferenced = s.blobs.drainUnreferenced()
 	n := int64(len(m.unreferenced))
@@ -215,7 +215,7 @@ type tableWriter struct {
 // Store.write for one batch at a time, so a shard that opens does not wait for a whole Sync.
 func (w *tableWriter) writeAll(machines []*Machine) (err error) {
 	for len(machines) > 0 && err == nil {
-		w.store.write.Lock()
+		w.store.write.lock()
 		for len(machines) > 0 && err == nil && (w.batch == nil || w.batch.Len() < batchSize) {
 			m := machines[0]
 			machines, err = machines[1:], w.add(m)
@@ -228,7 +228,7 @@ func (w *tableWriter) writeAll(machines []*Machine) (err error) {
 		if err != nil {
 			err = w.abort(err)
 		}
-		w.store.write.Unlock()
+		w.store.write.unlock()
 	}
 	return err
 }

@@ -123,9 +123,9 @@ func (ss *ShardSet) open(i int) { ss.shards[i].Store(ss.newShard(i)) }
 func (ss *ShardSet) newShard(i int) *Shard {
 	m := ss.store.machines[ss.first+i]
 	s := &Shard{set: ss, index: i, machine: ss.first + i, log: ss.logs(i)}
-	ss.store.write.Lock()
+	ss.store.write.lock()
 	s.mu.next, s.mu.lanes, s.mu.arrived = m.highest+1, map[uint16]*outboxLane{}, dedupByLane{}
-	ss.store.write.Unlock()
+	ss.store.write.unlock()
 	s.openProposal(1, 0)
 	return s
 }

@@ -194,8 +194,8 @@ func (i *snapshotImport) openBase() (err error) {
 	if err := s.WriteShard(int(i.shard)); err != nil {
 		return err
 	}
-	s.write.Lock()
-	defer s.write.Unlock()
+	s.write.lock()
+	defer s.write.unlock()
 	i.baseIndex = s.machines[i.shard].written
 	if i.base, err = s.db.NewIter(&pebble.IterOptions{LowerBound: []byte{i.shard}, UpperBound: []byte{i.shard + 1}}); err == nil {
 		i.base.First()
@@ -345,8 +345,8 @@ func (i *snapshotImport) ingest() error {
 	s := i.store
 	s.flush.lock()
 	defer s.flush.unlock()
-	s.write.Lock()
-	defer s.write.Unlock()
+	s.write.lock()
+	defer s.write.unlock()
 	m := s.machines[i.shard]
 	if err := s.Err(); err != nil || i.index <= m.written {
 		return err

@@ -51,8 +51,8 @@ type Store struct {
 	hasNewTables atomic.Bool // since measureTables
 	reclaiming   reclaimState
 
-	flush   flushLock  // serializes writing tables
-	write   sync.Mutex // serializes batches; acquired after flush
+	flush   flushLock // serializes writing tables
+	write   flushLock // serializes batches; acquired after flush
 	views   openViews
 	writers sync.WaitGroup // tracks the writeTables goroutines
 	buffer  struct {
@@ -131,7 +131,7 @@ func newStore(o *StoreOptions) *Store {
 	s.failure.c, s.openedAt = make(chan struct{}), time.Now()
 	s.writeFailure.onFailure = s.wakeBlocked
 	s.hasNewTables.Store(true)
-	s.flush = make(flushLock, 1)
+	s.flush, s.write = make(flushLock, 1), make(flushLock, 1)
 	s.buffer.less.L = &s.buffer
 	s.views.init()
 	return s
@@ -234,8 +234,8 @@ func (s *Store) Clear(shard int) error {
 // Discard deletes the data of a shard whose replica has been deleted. Unlike Clear, it works on a
 // running store and does not wait for the disk, so a crash can bring the data back.
 func (s *Store) Discard(shard int) error {
-	s.write.Lock()
-	defer s.write.Unlock()
+	s.write.lock()
+	defer s.write.unlock()
 	m := s.machines[shard]
 	_, size, _ := m.drainApplied()
 	s.releaseBuffered(size)
