@@ -64,8 +64,8 @@ func (c *cluster) serveArgs(n *node) []string {
 	if c.o.multiplexed > 0 {
 		settings = append(settings, "listeners.benchmux.type=mqtt", "listeners.benchmux.address="+n.mux)
 	}
-	if c.o.logins {
-		settings = append(settings, "access.users="+c.usersFile(), "access.anonymous=true")
+	if c.o.hasLogins() {
+		settings = append(settings, "access.users="+c.usersFile(), "access.rules="+c.rulesFile(), "access.anonymous=true")
 	}
 	for _, s := range append(settings, c.o.settings...) {
 		args = append(args, "--set", s)
@@ -75,8 +75,27 @@ func (c *cluster) serveArgs(n *node) []string {
 
 func (c *cluster) usersFile() string { return filepath.Join(c.o.dir, "users") }
 
-// writeUsers writes a password file in which each multiplexed device's password is its name.
-func (c *cluster) writeUsers() error {
+func (c *cluster) rulesFile() string { return filepath.Join(c.o.dir, "rules.yaml") }
+
+// fleetRules confine each multiplexed device to its own topics, except that it may send commands to
+// the others. The probes are anonymous.
+const fleetRules = `rules:
+  - anonymous: true
+    allow: all
+  - users: "*"
+    allow: publish
+    topics: ["telemetry/%u", "status/%u", "cmd/+"]
+  - users: "*"
+    allow: subscribe
+    topics: ["cmd/%u"]
+`
+
+// writeAccessFiles writes the ACL rules, and a password file in which each multiplexed device's
+// password is its name.
+func (c *cluster) writeAccessFiles() error {
+	if err := os.WriteFile(c.rulesFile(), []byte(fleetRules), 0o600); err != nil {
+		return err
+	}
 	var text []byte
 	for i := range c.o.multiplexed {
 		text = fmt.Appendf(text, "%s:%s\n", muxID(i), users.HashSecret([]byte(muxID(i))))

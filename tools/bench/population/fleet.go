@@ -52,6 +52,8 @@ type fleet struct {
 	unacked                  map[commandID]uint64 // sequence numbers
 	undelivered              map[uint64]time.Time // time of the PUBACK, by sequence number
 	sequence                 uint64
+	reportCount              uint64              // the sequence number of the next telemetry message
+	firstCheckedReport       uint64              // earlier ones may precede the subscription
 	topic                    []byte              // scratch buffer
 	report                   [telemetrySize]byte // payload of telemetry
 }
@@ -215,6 +217,8 @@ func (f *fleet) sendCommand(t *netpoll.Turn, due time.Time) {
 func (f *fleet) sendTelemetry(t *netpoll.Turn, due time.Time) {
 	f.telemetry.started.Add(1)
 	if d := f.pick(); d != nil {
+		binary.BigEndian.PutUint64(f.report[8:], f.reportCount)
+		f.reportCount++
 		d.publish(t, telemetryTopic(muxIDPrefix), d.number, f.report[:], due)
 	}
 }
@@ -230,15 +234,20 @@ func (f *fleet) recordAck(id commandID) bool {
 }
 
 // countOverdue returns the number of commands that were acknowledged over two seconds ago, and have
-// not arrived.
+// not arrived. It adds the telemetry of that age, whether it was acknowledged or not.
 func (f *fleet) countOverdue() (count int) {
+	var dueReports uint64
 	f.call(func(*netpoll.Turn) {
+		dueReports = f.reportCount - min(f.reportCount, uint64(2*f.reports.perSecond))
 		for _, acked := range f.undelivered {
 			if !acked.IsZero() && time.Since(acked) > 2*time.Second {
 				count++
 			}
 		}
 	})
+	if f.telemetry != nil {
+		count += f.telemetry.countMissing(f.firstCheckedReport, dueReports)
+	}
 	return count
 }
 

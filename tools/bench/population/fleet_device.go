@@ -52,7 +52,7 @@ func (f *fleet) connectDevice(t *netpoll.Turn, number int) {
 	as.CleanStart = f.o.clean
 	as.HasWill = f.o.wills
 	as.KeepAlive = uint16(f.o.keepAlive / time.Second)
-	if f.o.logins {
+	if f.o.hasLogins() {
 		as.HasUsername, as.Username = true, as.ClientID
 		as.HasPassword, as.Password = true, as.ClientID
 	}

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/platform/clock"
+	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
@@ -32,6 +33,8 @@ type probe struct {
 
 	mu    sync.Mutex
 	waits []time.Duration
+	// arrived has a bit for each sequence number of telemetry that a consumer has received.
+	arrived []uint64
 }
 
 func (b *benchmark) newProbe(name string) *probe {
@@ -71,13 +74,16 @@ func (b *benchmark) startProbes(ctx context.Context) error {
 	}
 	for i := 0; b.o.telemetry > 0 && i < telemetryConsumers; i++ {
 		as := asService(fmt.Sprint("ingest-", i))
-		as.CleanStart = !b.o.persistentConsumers
+		as.CleanStart = b.o.cleanConsumers
 		// The receiver exits when ctx is done.
 		go b.fleet.telemetry.receive(ctx, ends[i%2], as, &subscribed, "$share/ingest/"+telemetryTopic("+"))
 	}
 	clock.Sleep(ctx, 3*time.Second)
 	for _, p := range b.probes {
 		p.take() // discard the warm-up
+	}
+	if f := b.fleet; f != nil {
+		f.call(func(*netpoll.Turn) { f.firstCheckedReport = f.reportCount })
 	}
 	return context.Cause(ctx)
 }
@@ -104,7 +110,31 @@ func (p *probe) recordCommand(payload []byte) {
 	}
 	if due := time.Unix(0, int64(binary.BigEndian.Uint64(payload))); due.After(p.created) {
 		p.record(due)
+		if len(payload) == telemetrySize {
+			p.recordArrival(binary.BigEndian.Uint64(payload[8:]))
+		}
 	}
+}
+
+func (p *probe) recordArrival(sequence uint64) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for uint64(len(p.arrived)) <= sequence/64 {
+		p.arrived = append(p.arrived, 0)
+	}
+	p.arrived[sequence/64] |= 1 << (sequence % 64)
+}
+
+// countMissing returns how many sequence numbers in [first, end) have not arrived.
+func (p *probe) countMissing(first, end uint64) (count int) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for s := first; s < end; s++ {
+		if s/64 >= uint64(len(p.arrived)) || p.arrived[s/64]&(1<<(s%64)) == 0 {
+			count++
+		}
+	}
+	return count
 }
 
 // take returns the measurements since the previous call.

@@ -63,8 +63,8 @@ func parseStep(text string, nodes int) (step, error) {
 }
 
 func (b *benchmark) start(ctx context.Context, _ string) (string, error) {
-	if b.o.logins {
-		if err := b.writeUsers(); err != nil {
+	if b.o.hasLogins() {
+		if err := b.writeAccessFiles(); err != nil {
 			return "", err
 		}
 	}
@@ -124,7 +124,7 @@ func (b *benchmark) storm(ctx context.Context, _ string) (string, error) {
 
 func (b *benchmark) checkWills(ctx context.Context, _ string) (string, error) {
 	if b.fleet == nil || !b.o.wills {
-		return "", errors.New("no device has a will; set -multiplexed and -wills, and run another step first")
+		return "", errors.New("no device has a will; set -multiplexed, leave -wills on, and run another step first")
 	}
 	c, err := dial(ctx, b.members[0], asService("monitor"))
 	if err != nil {
