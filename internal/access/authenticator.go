@@ -18,6 +18,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/access/users"
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/platform/fairshare"
+	"github.com/millrace-mq/millrace/internal/platform/memory"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
@@ -78,6 +79,7 @@ type Authenticator struct {
 	current   atomic.Pointer[loginMethods]
 	lastHint  atomic.Int64 // time of the last logNoUsersHint message, in nanoseconds since start
 	start     time.Time
+	longLived atomic.Int64 // see setLongLived
 }
 
 // loginMethods is an immutable snapshot of the configured authentication methods.
@@ -143,7 +145,13 @@ func (aut *Authenticator) Close() {
 		return
 	}
 	aut.closed.Store(true)
+	aut.setLongLived(0)
 	aut.current.Load().stopUnused(nil)
+}
+
+// setLongLived reports the size of the users, in bytes, to memory.AddLongLived.
+func (aut *Authenticator) setLongLived(size int) {
+	memory.AddLongLived(int64(size) - aut.longLived.Swap(int64(size)))
 }
 
 // Reload applies new options and rereads the files. If it returns an error, the previous
@@ -224,6 +232,7 @@ func (aut *Authenticator) install(w *loginMethods) error {
 	}
 	aut.warnAboutLostTenants(aut.passwords.users.Load(), table)
 	aut.passwords.users.Store(table)
+	aut.setLongLived(table.Size())
 	aut.answers.resize(o.Cache.MaxEntries)
 	aut.current.Store(w)
 	old.stopUnused(w)

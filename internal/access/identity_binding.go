@@ -255,12 +255,12 @@ func (aut *Authenticator) warnAboutLostTenants(old, next *users.Table) {
 	if old == nil || old.HasSameTexts(next) { // only the API has changed it
 		return
 	}
-	old.Scan(func(name string, before *users.User) bool {
+	old.Scan(func(before *users.User) bool {
 		if before.Tenant == "" {
 			return true
 		}
-		if after := next.Find(name); after != nil && after.Tenant == "" {
-			aut.log.Warn("a user has lost its tenant; mosquitto_passwd removes tenants, so change passwords with `millrace user passwd`", "user", name, "tenant", before.Tenant)
+		if after := next.Find(before.Name); after != nil && after.Tenant == "" {
+			aut.log.Warn("a user has lost its tenant; mosquitto_passwd removes tenants, so change passwords with `millrace user passwd`", "user", before.Name, "tenant", before.Tenant)
 		}
 		return true
 	})

@@ -54,6 +54,9 @@ func (r *Rules) For(p *ClientIdentity) *Rights {
 	if p.Superuser || r.current.Load() == nil && p.Rules == nil {
 		return nil
 	}
+	if p.hasPackedAuthor() {
+		return &Rights{rules: r, packed: PackedIdentity(p.appendPacked(make([]byte, 0, packedSize)))}
+	}
 	return &Rights{rules: r, client: p.RulesClient()}
 }
 
@@ -66,22 +69,40 @@ func (i *ClientIdentity) setLoginRules(text []byte) (err error) {
 
 // RulesClient converts the identity to the form that ACL rules are matched against.
 func (i *ClientIdentity) RulesClient() *rules.Client {
-	c := &rules.Client{ID: i.ClientID, User: i.User, Tenant: string(i.Tenant), Groups: i.Groups, Listener: i.Listener, Attributes: i.Attributes, Address: fairshare.AddressOf(i.Remote), Rules: i.Rules}
+	return &rules.Client{
+		ID: i.ClientID, User: i.User, Tenant: string(i.Tenant), Groups: i.Groups, Names: i.certificateNames(),
+		Listener: i.Listener, Attributes: i.Attributes, Address: fairshare.AddressOf(i.Remote), Rules: i.Rules,
+	}
+}
+
+func (i *ClientIdentity) certificateNames() (names []string) {
 	if leaf := i.Certificate(); leaf != nil {
-		c.Names = append(append([]string{commonName(leaf.Subject)}, leaf.DNSNames...), leaf.EmailAddresses...)
+		names = append(append([]string{commonName(leaf.Subject)}, leaf.DNSNames...), leaf.EmailAddresses...)
 		for _, u := range leaf.URIs {
-			c.Names = append(c.Names, u.String())
+			names = append(names, u.String())
 		}
 	}
-	return c
+	return names
 }
 
 // Rights checks the operations of one client against the current ACL rules. It implements
 // broker.Rights.
 type Rights struct {
-	rules  *Rules
+	rules *Rules
+	// Either packed or client describes the client. Only the author in packed is valid.
+	packed PackedIdentity
 	client *rules.Client
+	// cached stays nil for a packed client that only subscribes and publishes, as most devices do.
 	cached atomic.Pointer[cachedClientRules]
+}
+
+// rulesClient returns the client. It allocates if that is packed.
+func (r *Rights) rulesClient() *rules.Client {
+	if r.client != nil {
+		return r.client
+	}
+	c, _ := unpackAuthor(r.packed.Author(), nil)
+	return &c
 }
 
 // cachedClientRules holds a client's rules and the rule set that they were derived from.
@@ -94,21 +115,29 @@ type cachedClientRules struct {
 // JWT or HTTP authentication response.
 var emptyRules = rules.New(nil, nil)
 
-// currentRules returns the client's rules, and recomputes them if the rule set has changed. It
-// returns nil if there are no rules.
+// currentRules returns the client's rules, and caches them until the rule set changes. It returns
+// nil if there are no rules.
 func (r *Rights) currentRules() *cachedClientRules {
-	s, now := r.cached.Load(), r.rules.current.Load()
-	if now == nil && r.client.Rules != nil {
-		now = emptyRules // only the client's own rules apply
-	}
-	if s == nil || s.set != now {
-		if now == nil {
-			return nil
-		}
-		s = &cachedClientRules{now, now.For(r.client)}
+	s, isNew := r.selectRules()
+	if isNew {
 		r.cached.Store(s)
 	}
 	return s
+}
+
+// selectRules is like currentRules, but does not cache a new result.
+func (r *Rights) selectRules() (s *cachedClientRules, isNew bool) {
+	s, now := r.cached.Load(), r.rules.current.Load()
+	if now == nil && r.client != nil && r.client.Rules != nil {
+		now = emptyRules // only the client's own rules apply
+	}
+	switch {
+	case now == nil:
+		return nil, false
+	case s != nil && s.set == now:
+		return s, false
+	}
+	return &cachedClientRules{now, now.For(r.rulesClient())}, true
 }
 
 // deniedError reports an ACL denial. Its text names the deciding rule for the log. The client sees
@@ -142,6 +171,12 @@ func (r *cachedClientRules) verdictError(v rules.Verdict) error {
 
 // Publish returns an error unless the client may publish the message.
 func (r *Rights) Publish(topic []byte, qos byte, retain bool) error {
+	if set := r.rules.current.Load(); set != nil && r.client == nil && r.cached.Load() == nil {
+		c, _ := unpackAuthor(r.packed.Author(), make([]string, 0, listSpace))
+		if v, ok := set.PublishDirectly(&c, topic, qos, retain); ok {
+			return (&cachedClientRules{set: set}).verdictError(v)
+		}
+	}
 	if v := r.currentRules(); v != nil {
 		return v.verdictError(v.Publish(topic, qos, retain))
 	}
@@ -157,9 +192,12 @@ func (r *Rights) Subscribe(filter string, qos byte) (whole bool, err error) {
 // SubscribeShared is like Subscribe for the shared subscription $share/<group>/<filter>. It
 // implements broker.SharedRights.
 func (r *Rights) SubscribeShared(group, filter string, qos byte) (whole bool, err error) {
-	v := r.currentRules()
+	v, isNew := r.selectRules()
 	if v == nil {
 		return true, nil
+	}
+	if isNew && r.client != nil {
+		r.cached.Store(v)
 	}
 	verdict, whole := v.SubscribeShared(group, filter, qos)
 	return whole, v.verdictError(verdict)

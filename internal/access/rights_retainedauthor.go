@@ -14,7 +14,7 @@ import (
 
 // retainedAuthor describes the publisher of a retained message or will message for ACL checks. It
 // is stored with the message, so that the message is no longer delivered once its author loses the
-// right to publish it.
+// right to publish it. It is stored as JSON only if it does not fit into a PackedIdentity.
 type retainedAuthor struct {
 	ID         string            `json:"id"`
 	User       string            `json:"user,omitempty"`
@@ -39,12 +39,28 @@ func (a *retainedAuthor) rulesClient() *rules.Client {
 	return &rules.Client{ID: a.ID, User: a.User, Tenant: string(a.Tenant), Groups: a.Groups, Names: a.Names, Address: a.Address, Listener: a.Listener, Attributes: a.Attributes, Rules: a.Rules}
 }
 
+// decodeAuthor decodes a result of ClientIdentity.Author or Rights.Encode.
+func decodeAuthor(author string) (a *retainedAuthor, ok bool) {
+	if !isPackedAuthor(author) {
+		a = new(retainedAuthor)
+		return a, json.Unmarshal([]byte(author), a) == nil
+	}
+	c, ok := unpackAuthor(author, nil)
+	a = &newStoredClient(&c).retainedAuthor
+	a.Password, a.Superuser = author[0]&authorHasPassword != 0, author[0]&authorIsSuperuser != 0
+	return a, ok
+}
+
 // Author encodes a client for a RetainedAuthorChecker. The will parameter is true if the result is
 // stored with a will message. For other messages, Author returns "" if the client is exempt from
 // ACL checks.
 func (i *ClientIdentity) Author(will bool) string {
 	if i.IsExempt() && !will {
 		return ""
+	}
+	if i.hasPackedAuthor() && (!will || i.Chains == nil) {
+		packed := i.appendPacked(make([]byte, 0, packedSize))
+		return string(packed[:len(packed)-loginSize])
 	}
 	c := i.RulesClient()
 	a := retainedAuthor{ID: c.ID, User: c.User, Tenant: i.Tenant, Groups: c.Groups, Names: c.Names, Address: c.Address, Listener: c.Listener, Attributes: c.Attributes, Rules: c.Rules}
@@ -72,8 +88,8 @@ func (i *ClientIdentity) Author(will bool) string {
 // DescribeAuthor returns the global client ID, the authenticated username and the address in the
 // result of ClientIdentity.Author. All are zero for an empty or malformed author.
 func DescribeAuthor(author string) (clientID, user string, address netip.Addr) {
-	var a retainedAuthor
-	if author == "" || json.Unmarshal([]byte(author), &a) != nil {
+	a, ok := decodeAuthor(author)
+	if !ok {
 		return "", "", netip.Addr{}
 	}
 	return a.Tenant.Qualify(a.ID), a.User, a.Address
@@ -82,8 +98,8 @@ func DescribeAuthor(author string) (clientID, user string, address netip.Addr) {
 // ReviewAuthor reports whether the author of a will message could still log in: its user is neither
 // removed nor disabled, and its certificate is not revoked.
 func (aut *Authenticator) ReviewAuthor(author string) bool {
-	var a retainedAuthor
-	if json.Unmarshal([]byte(author), &a) != nil {
+	a, ok := decodeAuthor(author)
+	if !ok {
 		return false
 	}
 	revoked := aut.current.Load().revoked
@@ -117,7 +133,7 @@ type RetainedAuthorChecker struct {
 	users    *users.Table  // guarded by mu; the users that seen was computed from
 	set      *rules.Set    // guarded by mu; the rules that seen was computed from
 	settings *loginMethods // guarded by mu; likewise
-	// seen caches the rules of each encoded author. It is guarded by mu.
+	// seen caches the rules of the authors that checkDirectly cannot check. It is guarded by mu.
 	seen map[string]authorRules
 }
 
@@ -133,6 +149,11 @@ func NewRetainedAuthorChecker(l *Authenticator, r *Rules) *RetainedAuthorChecker
 // to publish the message.
 func (a *RetainedAuthorChecker) CanPublish(who string, topic []byte, qos byte, retain bool) bool {
 	users, set, settings := a.logins.passwords.users.Load(), a.rules.current.Load(), a.logins.current.Load()
+	if settings.sources == nil {
+		if isAllowed, ok := checkDirectly(who, users, set, topic, qos, retain); ok {
+			return isAllowed
+		}
+	}
 	a.mu.Lock()
 	if a.users != users || a.set != set || a.settings != settings || len(a.seen) >= maxAuthors {
 		a.users = users
@@ -145,9 +166,8 @@ func (a *RetainedAuthorChecker) CanPublish(who string, topic []byte, qos byte, r
 		if settings.sources != nil && (set == nil || settings.sources[1] != fromRules) {
 			set = emptyRules // an external source may have overruled the node's rules
 		}
-		var author retainedAuthor
-		if json.Unmarshal([]byte(who), &author) == nil {
-			v = authorRules{rulesForAuthor(&author, users, set), author.Tenant}
+		if author, ok := decodeAuthor(who); ok {
+			v = authorRules{rulesForAuthor(author, users, set), author.Tenant}
 		}
 		a.seen[who] = v
 	}
@@ -158,6 +178,25 @@ func (a *RetainedAuthorChecker) CanPublish(who string, topic []byte, qos byte, r
 	// External sources are not asked about stored messages, so only an explicit denial counts.
 	verdict := v.Publish(v.tenant.LocalTopic(topic), qos, retain)
 	return verdict.Allowed || verdict.Rule == nil && settings.sources != nil
+}
+
+// checkDirectly implements CanPublish for a packed author without a lock, a cache or an allocation,
+// so its cost does not depend on the number of authors. It follows rulesForAuthor. ok is false if
+// that must decide instead.
+func checkDirectly(author string, table *users.Table, set *rules.Set, topic []byte, qos byte, retain bool) (isAllowed, ok bool) {
+	c, ok := unpackAuthor(author, make([]string, 0, listSpace))
+	if !ok || set == nil || author[0]&authorIsSuperuser != 0 {
+		return ok, ok
+	}
+	if author[0]&authorHasPassword != 0 {
+		u, exists := table.Lookup(c.User)
+		if isMember := exists && u.AllowsTenant(tenant.ID(c.Tenant)); !isMember || u.Superuser {
+			return isMember, true
+		}
+		c.Groups = u.Groups
+	}
+	v, ok := set.PublishDirectly(&c, tenant.ID(c.Tenant).LocalTopic(topic), qos, retain)
+	return v.Allowed, ok
 }
 
 // authorRules holds the rules of an author, which are nil if it may not publish.

@@ -12,6 +12,9 @@ import (
 
 // Encode returns the properties of the client that ACL rules depend on, for RestoreRights.
 func (r *Rights) Encode() string {
+	if r.client == nil {
+		return r.packed.Author()
+	}
 	return newStoredClient(r.client).encode()
 }
 
@@ -34,7 +37,7 @@ func SameClient(a, b any) bool { return reflect.DeepEqual(clientOf(a), clientOf(
 func clientOf(rights any) *rules.Client {
 	switch r := rights.(type) {
 	case *Rights:
-		return r.client
+		return r.rulesClient()
 	case *SourceRights:
 		return r.loginClient
 	}
@@ -194,8 +197,7 @@ func (s *StoredRights) rights() *Rights {
 	}
 	// Without rules, the checks are left to the next login.
 	r := &Rights{rules: new(Rules), client: new(rules.Client)}
-	var a retainedAuthor
-	if json.Unmarshal([]byte(s.encoded), &a) == nil {
+	if a, ok := decodeAuthor(s.encoded); ok {
 		r = &Rights{rules: s.rules, client: a.rulesClient()}
 	}
 	s.decoded.Store(r)

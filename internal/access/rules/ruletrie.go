@@ -45,7 +45,7 @@ func (e *indexedRule) applies(q *accessRequest) bool {
 	if q.protected != "" && e.rule.Allow && !e.rule.IncludesProtected && !strings.Contains(e.filter, q.protected) {
 		return false
 	}
-	return e.rule.applies(q)
+	return e.rule.applies(q) && (!q.checksClient || e.rule.Includes(q.client))
 }
 
 // accessRequest describes the operation that is being authorized.
@@ -57,6 +57,8 @@ type accessRequest struct {
 	wild   bool // the filter has wildcards
 	queue  bool // the request is to consume from a queue, in the consumer group below
 	group  string
+	// checksClient is true for a trie whose rules were not selected for the client.
+	checksClient bool
 
 	sharedGroup string // shared subscription group, or "" for none
 	protected   string // see ProtectedPrefix

@@ -21,6 +21,8 @@ type Set struct {
 	// name.
 	byUser      map[string][]int
 	conditional []int // indexes of all other rules with client conditions
+	// conditionalTrie holds the same rules for PublishDirectly, which checks their conditions.
+	conditionalTrie ruleTrie
 	// patternDenials holds the indexes of the denials that have a placeholder.
 	patternDenials []int
 
@@ -72,6 +74,7 @@ func New(list []*Rule, groups map[string][]string) *Set {
 			}
 		default:
 			s.conditional = append(s.conditional, i)
+			s.conditionalTrie.add(indexedRule{order: i, rule: r})
 		}
 	}
 	return s
@@ -275,10 +278,7 @@ func (r *ClientRules) checkTopic(topic []byte, q *accessRequest) Verdict {
 	if known, ok := slot.lookup(topic, kind); ok {
 		return known
 	}
-	q.client = r.client
-	if len(topic) > 0 && topic[0] == '$' {
-		q.protected = ProtectedPrefix(string(topic[:min(len(topic), len(connectorQueues))]))
-	}
+	q.client, q.protected = r.client, protectedPrefixOf(topic)
 	best := r.common.firstMatch(topic, q, indexedRule{})
 	if r.own != nil {
 		best = r.own.firstMatch(topic, q, best)
@@ -286,6 +286,41 @@ func (r *ClientRules) checkTopic(topic []byte, q *accessRequest) Verdict {
 	answer := verdictOf(best)
 	slot.store(topic, kind, hash, answer)
 	return answer
+}
+
+func protectedPrefixOf(topic []byte) string {
+	if len(topic) == 0 || topic[0] != '$' {
+		return ""
+	}
+	return ProtectedPrefix(string(topic[:min(len(topic), len(connectorQueues))]))
+}
+
+// maxDirectConditions is the number of rules with client conditions up to which PublishDirectly
+// works. It may check each of them for each message, which For does only once.
+const maxDirectConditions = 64
+
+// PublishDirectly returns the same verdict as s.For(c).Publish, but does not allocate or keep c.
+// A client thus needs no state. ok is false if the client has rules of its own, or values that For
+// must expand; the caller must then use For.
+func (s *Set) PublishDirectly(c *Client, topic []byte, qos byte, retain bool) (v Verdict, ok bool) {
+	isPlain := len(c.Rules)+len(c.Attributes) == 0 && isOneLevel(c.User) && isOneLevel(c.ID)
+	if !isPlain || len(s.conditional) > maxDirectConditions || s.groups[c.User] != nil || s.byUser[c.User] != nil || s.userTries != nil {
+		return v, false
+	}
+	q := &accessRequest{client: c, action: Publish, qos: qos, retain: retain, protected: protectedPrefixOf(topic)}
+	best := s.common.firstMatch(topic, q, indexedRule{})
+	q.checksClient = true
+	return verdictOf(s.conditionalTrie.firstMatch(topic, q, best)), true
+}
+
+// isOneLevel reports whether a value has neither a level separator nor a wildcard.
+func isOneLevel(value string) bool {
+	for _, b := range []byte(value) {
+		if b == '/' || b == '+' || b == '#' {
+			return false
+		}
+	}
+	return true
 }
 
 // Publish checks whether the client may publish to a topic, which may be a queue topic

@@ -1,10 +1,8 @@
 package users
 
 import (
-	"bufio"
 	"errors"
 	"fmt"
-	"io"
 	"iter"
 	"os"
 	"slices"
@@ -138,35 +136,6 @@ func parseUser(line string) (*User, error) {
 // maxLine is the longest line of a password file, in bytes.
 const maxLine = 64 << 10
 
-// readUsers returns the users in a password file. The error lists up to 20 invalid lines.
-func readUsers(r io.Reader, file string) (map[string]*User, error) {
-	users := make(map[string]*User)
-	lines := make(map[string]int)
-	var errs []error
-	s := bufio.NewScanner(r)
-	s.Buffer(nil, maxLine)
-	for n := 1; s.Scan() && len(errs) < 20; n++ {
-		name, line, overrides := splitRecord(s.Text())
-		if overrides {
-			delete(users, name)
-		}
-		u, err := parseUser(line)
-		switch {
-		case err != nil:
-			errs = append(errs, fmt.Errorf("%s:%d: %w", file, n, err))
-		case u == nil:
-		case users[u.Name] != nil:
-			errs = append(errs, fmt.Errorf("%s:%d: user %s is already defined on line %d", file, n, u.Name, lines[u.Name]))
-		default:
-			users[u.Name], lines[u.Name] = u, n
-		}
-	}
-	if err := s.Err(); err != nil {
-		errs = append(errs, fmt.Errorf("%s: %w", file, err))
-	}
-	return users, errors.Join(errs...)
-}
-
 // A large password file is changed by appending records, which override the lines above them. No
 // username begins with a colon.
 const (
@@ -215,7 +184,7 @@ func Compact(text string, changes ...string) string {
 // File holds the users of a password file, and records changes to them. It is not safe for
 // concurrent use.
 type File struct {
-	users   *btree.Map[string, *User] // the value is nil for an invalid line
+	users   userSet
 	changes strings.Builder
 }
 
@@ -241,17 +210,15 @@ func checkPlain(path string) error {
 }
 
 func userFile(text string) *File {
-	f := &File{users: new(btree.Map[string, *User])}
+	f := &File{users: userSet{changed: new(btree.Map[string, *User])}}
 	for record := range strings.Lines(text) {
 		name, line, _ := splitRecord(record)
 		switch u, err := parseUser(line); {
 		case name == "":
 		case err != nil:
-			f.users.Set(name, nil)
-		case u == nil:
-			f.users.Delete(name)
+			f.users.changed.Set(name, nil)
 		default:
-			f.users.Set(name, u)
+			f.users.replace(name, u)
 		}
 	}
 	return f
@@ -267,8 +234,8 @@ type Query struct {
 // Users returns the valid users that match q, sorted by name. The caller must not modify them.
 func (f *File) Users(q Query) iter.Seq[*User] {
 	return func(yield func(*User) bool) {
-		f.users.Ascend(q.After, func(name string, u *User) bool {
-			matches := u != nil && name != q.After && strings.Contains(name, q.Search) &&
+		f.users.ascend(q.After, func(u *User) bool {
+			matches := strings.Contains(u.Name, q.Search) &&
 				(q.Group == "" || slices.Contains(u.Groups, q.Group)) && (q.Tenant == "" || u.Tenant == q.Tenant)
 			return !matches || yield(u)
 		})
@@ -276,12 +243,7 @@ func (f *File) Users(q Query) iter.Seq[*User] {
 }
 
 // Find returns a copy of the user with the given name, or nil if there is none.
-func (f *File) Find(name string) *User {
-	if u, _ := f.users.Get(name); u != nil {
-		return new(*u)
-	}
-	return nil
-}
+func (f *File) Find(name string) *User { return f.users.find(name) }
 
 // Set validates a user and adds it, replacing any user with the same name.
 func (f *File) Set(u *User) error {
@@ -293,7 +255,7 @@ func (f *File) Set(u *User) error {
 	} else if strings.ContainsAny(string(u.Hash), ":\r\n") {
 		return fmt.Errorf("user %s: the password hash must not contain a colon or a line break", u.Name)
 	}
-	if _, replaced := f.users.Set(u.Name, u); replaced {
+	if f.users.replace(u.Name, u) {
 		f.changes.WriteString(setRecord)
 	}
 	f.changes.WriteString(line)
@@ -302,7 +264,7 @@ func (f *File) Set(u *User) error {
 
 // Remove deletes a user and reports whether it existed.
 func (f *File) Remove(name string) bool {
-	_, existed := f.users.Delete(name)
+	existed := f.users.replace(name, nil)
 	if existed {
 		f.changes.WriteString(removeRecord + name + "\n")
 	}
@@ -329,5 +291,20 @@ func Parse(text, file string) (map[string]*User, error) {
 	if IsDynamicSecurity(file) {
 		return readDynamicSecurity(strings.NewReader(text), file)
 	}
-	return readUsers(strings.NewReader(text), file)
+	x, err := newLineIndex(text, file)
+	if err != nil {
+		return nil, err
+	}
+	all := make(map[string]*User, len(x.sorted))
+	for _, offset := range x.sorted {
+		u := x.userAt(offset)
+		all[u.Name] = &u
+	}
+	return all, nil
+}
+
+// Validate returns the error of Parse, and takes less memory for a large file.
+func Validate(text, file string) error {
+	_, err := (&Input{File: file, FileText: text}).Load(nil)
+	return err
 }

@@ -50,7 +50,7 @@ func TestVerifiesOwnHashes(t *testing.T) {
 
 func TestPasswordFile(t *testing.T) {
 	hash := string(HashSecret([]byte("x")))
-	users, err := readUsers(strings.NewReader("\n# staff\nanna:"+hash+"\n  \nben:"+hash+":superuser, ops,night\r\nüñí x:"+hash+":\n"), "f")
+	users, err := Parse("\n# staff\nanna:"+hash+"\n  \nben:"+hash+":superuser, ops,night\r\nüñí x:"+hash+":\n", "f")
 	if err != nil || len(users) != 3 {
 		t.Fatalf("%d users, %v", len(users), err)
 	}
@@ -73,7 +73,7 @@ func TestPasswordFile(t *testing.T) {
 		"anna:" + hash + ":a:b:c":     "NAME:HASH",
 		"ok:" + hash + "\nok:" + hash: "already defined on line 2",
 	} {
-		_, err := readUsers(strings.NewReader("\n"+line), "f")
+		_, err := Parse("\n"+line, "f")
 		if err == nil || !strings.Contains(err.Error(), want) || !strings.HasPrefix(err.Error(), "f:") {
 			t.Errorf("%q: %v, want %q", line, err, want)
 		}

@@ -159,7 +159,7 @@ func (c Content) checkFile(key string, previous Content) (err error) {
 	switch f := c.Files[key]; {
 	case f.Name == "" || f == previous.Files[key]:
 	case key == UsersKey:
-		_, err = users.Parse(f.Text, f.Name)
+		err = users.Validate(f.Text, f.Name)
 	default:
 		_, err = access.ParseRules([]byte(f.Text), f.Name)
 	}
