@@ -102,7 +102,7 @@ func (c *Connection) resetTimer(t *netpoll.Turn, keepAliveLeft int64) {
 	if c.client.hasFlag(holdsWindows) {
 		keepAliveLeft = min(keepAliveLeft, 2*windowIdleTime.Milliseconds())
 	}
-	if who := c.client.readRare().identity; who != nil && !who.Expires.IsZero() {
+	if who := c.client.readRare().full; who != nil && !who.Expires.IsZero() {
 		if left := max(1, c.b.clock.FromDate(who.Expires)-t.Now()); left < keepAliveLeft {
 			keepAliveLeft = min(left, int64(24*time.Hour/time.Millisecond))
 		}
@@ -123,10 +123,11 @@ func (ac *AccessControl) RecheckUsers(names map[string]bool) {
 	ac.recheck(func(visit func(*Client)) {
 		ac.b.clients.each(func(c *Client) {
 			c.mu.Lock()
-			who := c.readRare().identity
-			// A token can replace the name.
+			user, x := c.user(), c.readRare()
+			hasLogin := x.packed != "" || x.full != nil
+			hasToken := x.full != nil && x.full.Method == access.ByJWT // a token can replace the name
 			c.mu.Unlock()
-			if who != nil && (names[who.User] || names[access.FoldName(who.User)] || who.Method == access.ByJWT) {
+			if hasLogin && (names[user] || names[access.FoldName(user)] || hasToken) {
 				visit(c)
 			}
 		})
@@ -169,7 +170,7 @@ func (r *connectionReview) RunTask(t *netpoll.Turn) {
 // have given for this connection, and may be nil.
 func (c *Connection) reviewAttached(w *Worker, previous *access.SourceRights) {
 	client := c.client
-	rights, err := c.review(w.turn, c.conn, client.id(), client.readRare().identity)
+	rights, err := c.review(w.turn, c.conn, client.id(), client.identity())
 	if err != nil {
 		c.revoke(w, err)
 		return

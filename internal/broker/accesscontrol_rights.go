@@ -74,14 +74,18 @@ func (b *Broker) CheckTopic(name []byte) error {
 // loop or hold c.mu.
 func (c *Client) author(b *Broker, connection *Connection) string {
 	x := c.readRare()
-	who := x.identity
-	if b.Access.authorCheck == nil || x.rights == nil && (who == nil || !who.IsAuthenticated()) {
+	isAuthenticated := x.packed != "" || x.full != nil && x.full.IsAuthenticated()
+	if b.Access.authorCheck == nil || x.rights == nil && !isAuthenticated {
 		return b.Access.MarkAuthor("", c.sess.Sender())
 	}
 	purges := b.Access.currentPurges()
+	if purges == nil && x.packed != "" {
+		return x.packed.Author()
+	}
 	if known := x.cachedAuthor.Load(); known.isCurrent(purges) {
 		return known.text
 	}
+	who := c.identity()
 	if who == nil && connection != nil {
 		who = connection.newIdentity(c.id(), "")
 	}
@@ -102,8 +106,8 @@ func (c *Client) setWillAuthor(w *Worker, connection *Connection) {
 }
 
 func (c *Client) findWillAuthor(b *Broker, connection *Connection) string {
-	switch who := c.readRare().identity; {
-	case b.Access.authorCheck == nil:
+	switch who := c.readRare().full; {
+	case b.Access.authorCheck == nil, c.readRare().packed != "": // the latter has no certificate
 	case who != nil && (who.Chains != nil || c.sess.Will().Delay > 0):
 		return b.Access.MarkAuthor(b.Access.authorCheck.Author(who, true), c.sess.Sender())
 	case connection != nil && c.sess.Will().Delay > 0: // its address may be banned meanwhile

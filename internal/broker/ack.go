@@ -120,7 +120,7 @@ func (c *Connection) applyAck(w *Worker, a *mqtt.Ack) (done bool, err error) {
 func (c *Connection) pump(w *Worker) {
 	client := c.client
 	client.mu.Lock()
-	if len(client.readRare().interrupted) > 0 {
+	if client.readRare().interrupted != nil {
 		client.repeatGapNotices(w)
 	}
 	spared := 0

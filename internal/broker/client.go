@@ -95,15 +95,18 @@ type rareClientFields struct {
 	rights Rights
 	// sources is sourcesOf(rights), and is read in the same way.
 	sources *access.SourceRights
+	// packed or full is the identity of the client's last login. Both are empty for an anonymous
+	// client. See Client.identity.
+	packed access.PackedIdentity
+	full   *ClientIdentity
+	// cachedAuthor caches the result of RetainedAuthorCheck.Author. It is nil until first needed,
+	// and a packed identity needs it only while there are purges.
+	cachedAuthor atomic.Pointer[markedAuthor]
 	// spans holds the telemetry spans of the client's unacknowledged publishes. It is nil if
 	// tracing is disabled.
 	spans *[]openSpan
 	// lastSeen is set for a persistent session that is not durable; see Client.lastSeen.
 	lastSeen *session.LastSeen
-	// identity is the identity of the client's last login, or nil for an anonymous client.
-	identity *ClientIdentity
-	// cachedAuthor caches the result of RetainedAuthorCheck.Author. It is nil until first needed.
-	cachedAuthor atomic.Pointer[markedAuthor]
 	// consuming is nil unless the client consumes from durable queues.
 	consuming QueueConsumers
 	// replay is nil unless retained messages are still being sent for a subscription.
@@ -114,8 +117,15 @@ type rareClientFields struct {
 	// rewinding lists the unfinished replays from history. Only the first one is active.
 	rewinding []*historyRewind
 	// interrupted lists the replays from history that were cut short. For each one, the notice
-	// about the missing messages is sent again on the client's next connection.
-	interrupted []*historyRewind
+	// about the missing messages is sent again on the client's next connection. It may be nil.
+	interrupted *[]*historyRewind
+}
+
+func (x *rareClientFields) addInterrupted(r *historyRewind) {
+	if x.interrupted == nil {
+		x.interrupted = new([]*historyRewind)
+	}
+	*x.interrupted = append(*x.interrupted, r)
 }
 
 var noRareFields rareClientFields
@@ -135,6 +145,27 @@ func (c *Client) ensureRare() *rareClientFields {
 		c.rare = new(rareClientFields)
 	}
 	return c.rare
+}
+
+// identity returns the identity of the client's last login, or nil for an anonymous client. It
+// allocates if the identity is packed, so it must not be called for each message.
+func (c *Client) identity() *ClientIdentity {
+	if x := c.readRare(); x.packed != "" {
+		return x.packed.Unpack()
+	}
+	return c.readRare().full
+}
+
+// setIdentity records the identity of a login, which may be nil. rights are the client's.
+func (x *rareClientFields) setIdentity(who *ClientIdentity, rights Rights) {
+	x.packed, x.full = "", who
+	x.cachedAuthor.Store(nil)
+	if who == nil || sourcesOf(rights) != nil {
+		return
+	}
+	if x.packed = who.Pack(rights); x.packed != "" {
+		x.full = nil
+	}
 }
 
 // subscription is the element type of the router. The router and the session point to the same

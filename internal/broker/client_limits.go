@@ -19,7 +19,7 @@ func (b *Broker) updateSessionLimits() {
 	b.clients.each(func(c *Client) { // including those that have left in the meantime
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		limits := b.Access.limitsOf(c.readRare().identity, c.id())
+		limits := b.Access.limitsOf(c.identity(), c.id())
 		c.sess.ExtendExpiry(limits)
 		switch {
 		case c.activeConn != nil:
@@ -48,7 +48,7 @@ func (b *Broker) CountExcess(limitsOf func(*ClientIdentity) *session.Limits) (me
 	b.clients.each(func(c *Client) {
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		who := c.readRare().identity
+		who := c.identity()
 		if who == nil {
 			who = &ClientIdentity{ClientID: c.id()}
 		}

@@ -232,7 +232,7 @@ func (ev *Events) announceConnect(w *Worker, c *Connection, client *Client, numb
 		what = "moved"
 	}
 	describe := func() *event {
-		e := newEvent(c, client, client.readRare().identity, number, phaseOpen)
+		e := newEvent(c, client, client.identity(), number, phaseOpen)
 		e.Protocol, e.Resumed = c.version.String(), new(resumed)
 		return e
 	}
@@ -276,7 +276,7 @@ func (ev *Events) announceFilter(w *Worker, c *Connection, filter []byte, qos in
 		client.mu.Lock()
 		number := ev.eventNumber(w, client)
 		client.mu.Unlock()
-		e := newEvent(c, client, client.readRare().identity, number, phaseOpen)
+		e := newEvent(c, client, client.identity(), number, phaseOpen)
 		// Clients without a tenant see the events of backends, whose filters can name tenants.
 		if client.tenant() != "" || !isGlobalFilter(string(filter)) {
 			e.Filter = string(filter)
@@ -326,6 +326,6 @@ func (ev *Events) reportConnection(w *Worker, c *Connection, client *Client, e C
 		return
 	}
 	e.Time, e.ClientID, e.User = c.b.clock.Date(w.turn.Now()), client.id(), client.user()
-	e.Listener, e.Remote, e.Version = c.listener, remoteAddress(c, client.readRare().identity), c.version
+	e.Listener, e.Remote, e.Version = c.listener, remoteAddress(c, client.identity()), c.version
 	report(e)
 }

@@ -571,7 +571,7 @@ func (c *Connection) Alarm(t *netpoll.Turn) {
 		c.becomeClosing()
 		c.conn.Abort()
 	case connLive:
-		if err := c.b.Access.checkExpiry(t, c.client.readRare().identity); err != nil {
+		if err := c.b.Access.checkExpiry(t, c.client.readRare().full); err != nil {
 			c.revoke(w, err)
 			return
 		}
@@ -672,10 +672,22 @@ func (c *Connection) Log(level slog.Level, msg string, args ...any) {
 	if c.client != nil {
 		attrs = append(attrs, "client", c.client.id())
 	}
-	if c.rare != nil && c.rare.user != "" {
-		attrs = append(attrs, "user", c.rare.user)
+	if user := c.user(); user != "" {
+		attrs = append(attrs, "user", user)
 	}
 	log.Log(context.Background(), level, msg, append(attrs, args...)...)
+}
+
+// user returns the connection's username, which need not be verified. A verified one moves to the
+// client when the connection is attached, so that most connections need no rare fields.
+func (c *Connection) user() string {
+	switch {
+	case c.rare != nil && c.rare.user != "":
+		return c.rare.user
+	case c.client != nil:
+		return c.client.user()
+	}
+	return ""
 }
 
 func (c *Connection) ensureRare() *rareConnectionFields {

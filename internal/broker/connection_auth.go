@@ -55,7 +55,7 @@ func (c *Connection) onAuth(w *Worker, h mqtt.Header, body []byte) error {
 	if step.Done {
 		again := c.rare.peer
 		c.rare.peer = nil
-		if who := c.client.readRare().identity; who != nil && c.b.o.Mechanisms == nil && who.User != again.User {
+		if who := c.client.identity(); who != nil && c.b.o.Mechanisms == nil && who.User != again.User {
 			return &mqtt.Error{Code: mqtt.NotAuthorized, Reason: "re-authentication must not change the user"}
 		}
 		c.Log(slog.LevelDebug, "client re-authenticated", "method", step.Method)

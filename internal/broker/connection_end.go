@@ -84,7 +84,7 @@ func (c *Connection) detachClient(w *Worker, interrupted bool) {
 	}
 	left := w.b.leave(w, client, reason)
 	left.will, left.guarded = end.Will, guarded
-	who, number := client.readRare().identity, w.b.Events.eventNumber(w, client)
+	who, number := client.identity(), w.b.Events.eventNumber(w, client)
 	client.mu.Unlock()
 	w.countConnected(client, -1)
 	w.Count(Disconnects+Counter(c.end), 1)

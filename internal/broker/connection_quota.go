@@ -25,8 +25,10 @@ func (c *Connection) quotaIdentity(id string) *ClientIdentity {
 	if m := c.rare; m != nil && m.peer != nil {
 		return m.peer
 	}
-	if c.client != nil && c.client.readRare().identity != nil {
-		return c.client.readRare().identity
+	if c.client != nil {
+		if who := c.client.identity(); who != nil {
+			return who
+		}
 	}
 	return c.newIdentity(id, "")
 }
@@ -134,10 +136,7 @@ var errAnonymousAutoCreate = &mqtt.Error{Code: mqtt.NotAuthorized, Reason: "the 
 // this client. Unless allowAnonymous is true, an anonymous client may create queues only if it
 // connects from the local machine.
 func (c *Connection) QueueCreator(owner tenant.ID, allowAnonymous bool) (by queues.AutoCreator) {
-	user := ""
-	if who := c.client.readRare().identity; who != nil {
-		user = who.User
-	}
+	user := c.client.user()
 	if user == "" && !allowAnonymous && !access.IsLocal(c.conn.RemoteAddr()) {
 		by.Refused = errAnonymousAutoCreate
 		return by

@@ -50,7 +50,7 @@ func newTracker(c *Connection, pending *handshake, identity *ClientIdentity) *co
 	p.ClientID, p.CleanStart, p.HasWill, p.HasUsername, p.HasPassword = []byte(pending.id()), false, false, false, false
 	packet := p.Append(nil, c.version)
 	h, _, _ := mqtt.ParseHeader(packet)
-	k := &connectionTracker{ListenerInfo: c.ListenerInfo, clientID: pending.id(), user: c.ensureRare().user, connect: packet[h.Size:]}
+	k := &connectionTracker{ListenerInfo: c.ListenerInfo, clientID: pending.id(), user: c.user(), connect: packet[h.Size:]}
 	k.Version, k.hasWill = c.version, pending.packet.HasWill
 	k.socket, k.limits = c.conn, &c.b.limits.Load().Session
 	k.KeepAlive, k.negotiated = k.limits.KeepAliveOf(&p), k.limits.Negotiate(&p)

@@ -24,8 +24,10 @@ import (
 // user returns the client's authenticated username, or "" if it is anonymous. The caller must hold
 // c.mu.
 func (c *Client) user() string {
-	if who := c.readRare().identity; who != nil {
-		return who.User
+	if x := c.readRare(); x.packed != "" {
+		return x.packed.User()
+	} else if x.full != nil {
+		return x.full.User
 	}
 	return ""
 }
@@ -232,10 +234,7 @@ func (c *Connection) closeForTakeover(w *Worker, newPeer string) (wait time.Dura
 		return 0
 	}
 	w.flushBroadcastsTo(c.client)
-	user := ""
-	if c.rare != nil {
-		user = c.rare.user
-	}
+	user := c.user()
 	c.spareWillIfJustReattached(w)
 	detail := newPeer + " took over from " + describeEndpoint(c.conn.RemoteAddr(), user)
 	wait = c.recordRefusal(w, insight.TakenOver, c.clientID(), mqtt.SessionTakenOver, false, "detail", detail)

@@ -273,7 +273,7 @@ func (q *ClientQuery) mayMatch(c *Client) bool {
 	}
 	if q.User != "" {
 		c.mu.Lock()
-		who := c.readRare().identity
+		who := c.identity()
 		c.mu.Unlock()
 		if who == nil || who.User != q.User {
 			return false
@@ -295,7 +295,7 @@ func (dir *Directory) inspect(c *Client, q *ClientQuery) (info ClientInfo, ok bo
 	}
 	head := c.sess.Head()
 	info = ClientInfo{ID: c.id(), Version: head.Version, Expiry: head.Expiry, Subscriptions: c.sess.Subscriptions()}
-	if who := c.readRare().identity; who != nil {
+	if who := c.identity(); who != nil {
 		info.User, info.Certificate = who.User, who.Certificate()
 	}
 	if q.User != "" && info.User != q.User || q.Persistent && info.Expiry == 0 || !hasMatchingSubscription(&c.sess, q) {
@@ -426,7 +426,7 @@ func (dir *Directory) Client(id string, limit int) *ClientDetail {
 	d := &ClientDetail{ClientInfo: info}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	d.Quota = dir.b.o.Quotas.StateOf(cmp.Or(c.readRare().identity, &ClientIdentity{ClientID: id, Listener: info.Listener}), dir.b.awake())
+	d.Quota = dir.b.o.Quotas.StateOf(cmp.Or(c.identity(), &ClientIdentity{ClientID: id, Listener: info.Listener}), dir.b.awake())
 	_, d.WaitingBytes = c.sess.Backlog()
 	d.Window, d.MaxWaiting, d.Unacknowledged = c.sess.Window(), c.sess.Limits().MaxQueued, c.sess.UnacknowledgedSince()
 	all := c.sess.Snapshot()

@@ -68,7 +68,7 @@ func (dir *Directory) noteDisconnect(w *Worker, c *Connection, client *Client, i
 // address is unknown. The caller must hold the client's mutex.
 func (w *Worker) addressOf(c *Connection, client *Client) netip.AddrPort {
 	var at net.Addr
-	if who := client.readRare().identity; who != nil && who.Remote != nil {
+	if who := client.identity(); who != nil && who.Remote != nil {
 		at = who.Remote
 	} else {
 		at = c.conn.RemoteAddrIn(&w.address)

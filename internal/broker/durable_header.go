@@ -70,9 +70,7 @@ func (d *durableSession) storeHeader(waiter sessionstore.CommitWaiter) uint64 {
 func (d *durableSession) takeHeader() session.Snapshot {
 	d.headerChanged = false
 	head := d.c.sess.Head()
-	if who := d.c.readRare().identity; who != nil {
-		head.User = who.User
-	}
+	head.User = d.c.user()
 	d.b.Access.storeRights(d.c, &head)
 	head.Token, head.LastSeen = d.token, d.lastSeen
 	if d.c.hasFlag(deadlinesSuspended) {

@@ -289,9 +289,9 @@ func (h *handshake) completeAttach(w *Worker, client *Client, owned *sessionstor
 	c.noteActivity()
 	c.sinceSeconds, c.sinceFraction = uint32(w.turn.Now()/1000), uint8(w.turn.Now()%1000/4)
 	client.setLoopIndex(c.conn.Loop().Index())
-	if who := h.finalizeIdentity(w); who != nil || client.rare != nil {
-		client.ensureRare().identity = who
-		client.ensureRare().cachedAuthor.Store(nil)
+	who := h.finalizeIdentity(w)
+	if who != nil || client.rare != nil {
+		client.ensureRare().setIdentity(who, h.rights)
 	}
 	left.moved = append(left.moved, w.b.Access.applyRights(w, client, h.rights)...)
 	client.setWillAuthor(w, c)
@@ -305,7 +305,7 @@ func (h *handshake) completeAttach(w *Worker, client *Client, owned *sessionstor
 		client.connNumber = w.peers.Connected(client.id(), client.user(), will)
 		w.b.Wills.forgetHeldWill(client.id(), client.user(), client.connNumber)
 	}
-	h.beginTracking(w)
+	h.beginTracking(w, who)
 	w.b.Shards.parkedMessages.release(w, client, h.reattach != nil)
 	client.setOnline(w.b, true)
 	w.b.messageExpiry.cancel(client)
@@ -326,7 +326,7 @@ func (h *handshake) completeAttach(w *Worker, client *Client, owned *sessionstor
 	h.logConnect(w, client, resumed, accept)
 	w.b.Events.announceConnect(w, c, client, number, resumed, moved)
 	if h.reattach == nil && c.tracking != trackedByProxy && !h.hasNewID() {
-		w.b.Presence.Connected(statusWorker{w}, c.conn, client.id(), client.readRare().identity)
+		w.b.Presence.Connected(statusWorker{w}, c.conn, client.id(), who)
 	}
 	w.processLeftovers(client, left)
 	if resumed {
@@ -396,7 +396,7 @@ func (h *handshake) sendConnack(w *Worker, accept *session.ConnectResult) {
 
 // beginTracking starts tracking a connection that has just been attached, if its session has a
 // token. The caller must hold the client's mutex.
-func (h *handshake) beginTracking(w *Worker) {
+func (h *handshake) beginTracking(w *Worker, who *ClientIdentity) {
 	c := h.c
 	client, d := c.client, c.client.durable
 	if d == nil || d.token == 0 || c.state != connLive {
@@ -415,7 +415,7 @@ func (h *handshake) beginTracking(w *Worker) {
 	if c.tracking == reattaching {
 		w.finishReattach(c)
 	} else {
-		c.ensureRare().tracker = newTracker(c, h, client.readRare().identity)
+		c.ensureRare().tracker = newTracker(c, h, who)
 		a.Token = 0 // set by releaseConnack
 	}
 	k := c.rare.tracker

@@ -119,6 +119,9 @@ func (h *handshake) finalizeIdentity(w *Worker) *ClientIdentity {
 	}
 	p := m.peer
 	m.peer = nil
+	if p != nil && m.user == p.User {
+		m.user = "" // see Connection.user
+	}
 	if m.user == "" && m.exchange == nil && m.quota == nil && m.tracker == nil {
 		c.rare = nil
 	}

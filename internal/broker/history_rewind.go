@@ -98,7 +98,7 @@ func (r *historyRewind) attach(s *subscription) {
 		x.rewinding = append(x.rewinding, r)
 		r.b.history.fetcher.CountReplays(1)
 	} else if r.Missed != nil {
-		x.interrupted = append(x.interrupted, r)
+		x.addInterrupted(r)
 	}
 }
 
@@ -221,7 +221,7 @@ func (r *historyRewind) interrupt(w *Worker) {
 	c := owner(r.s)
 	r.Missed = &history.Gap{Since: max(r.Since, r.After.Time), Until: w.turn.Now() + 1, Why: history.Interrupted}
 	r.notified = c.activeConn
-	c.ensureRare().interrupted = append(c.readRare().interrupted, r)
+	c.ensureRare().addInterrupted(r)
 	r.sendGap(w, *r.Missed)
 	r.goLive(w)
 }
@@ -231,7 +231,7 @@ func (r *historyRewind) interrupt(w *Worker) {
 // c.mu.
 func (c *Client) repeatGapNotices(w *Worker) {
 	x := c.ensureRare()
-	x.interrupted = slices.DeleteFunc(x.interrupted, func(r *historyRewind) bool {
+	*x.interrupted = slices.DeleteFunc(*x.interrupted, func(r *historyRewind) bool {
 		if c.sess.Subscription(r.s.Filter) != r.s || rewindOf(r.s) != r {
 			return true
 		}

@@ -184,7 +184,8 @@ func (k *connectionTracker) review(w *Worker) bool {
 	previous := k.access
 	k.reviewCount, k.access = count, nil
 	if rights != nil || k.identity != nil {
-		k.access = &rareClientFields{rights: rights, sources: sourcesOf(rights), identity: k.identity}
+		k.access = &rareClientFields{rights: rights, sources: sourcesOf(rights)}
+		k.access.setIdentity(k.identity, rights)
 	}
 	if previous != nil && k.access != nil {
 		k.access.sources.Inherit(previous.sources)

@@ -299,7 +299,7 @@ func (r *shardRestorer) newClient(sid uint64, n *session.Snapshot) *Client {
 	memory := new(durableClient)
 	c := &memory.client
 	if t, id := tenant.Split(n.ClientID); n.User != "" || t != "" {
-		c.ensureRare().identity = &ClientIdentity{ClientID: id, User: n.User, Tenant: t}
+		c.ensureRare().full = &ClientIdentity{ClientID: id, User: n.User, Tenant: t}
 	}
 	if len(n.Subscriptions) > 0 {
 		first := &memory.state.session.firstSubscription
@@ -308,7 +308,7 @@ func (r *shardRestorer) newClient(sid uint64, n *session.Snapshot) *Client {
 	}
 	r.resolveReferences(c, n)
 	n.Shift(-b.clock.Lag())
-	c.sess = session.New(b.Access.limitsOf(c.readRare().identity, n.ClientID), n.ClientID)
+	c.sess = session.New(b.Access.limitsOf(c.identity(), n.ClientID), n.ClientID)
 	c.restoreSession(r.offlineSince(), n)
 	c.sess.ExtendExpiry(c.sess.Limits())
 	b.Access.restoreRights(c, n)

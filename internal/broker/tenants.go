@@ -26,7 +26,12 @@ func isOutsideTenants(who *ClientIdentity) bool {
 
 // IsOutsideTenants reports whether the client has neither a tenant nor the tenant *. The caller
 // must hold the client's mutex, or run on its connection's event loop.
-func (c *Client) IsOutsideTenants() bool { return isOutsideTenants(c.readRare().identity) }
+func (c *Client) IsOutsideTenants() bool {
+	if packed := c.readRare().packed; packed != "" {
+		return c.tenant() == "" && !packed.HasAllTenants()
+	}
+	return isOutsideTenants(c.readRare().full)
+}
 
 // isHidden reports whether a topic is a tenant's, and the client is outside all tenants. See
 // IsOutsideTenants for the locking.
