@@ -283,16 +283,17 @@ func (c *Connection) noteWindowUse(w *Worker) {
 	c.resetTimer(w.turn, c.keepAliveTimeout())
 }
 
-// releaseInboundWindow frees the window of a device whose occasional message was acknowledged at
-// once. That takes no timer, and the next device finds the window in the processor's cache.
+// releaseInboundWindow frees the window of a device with an occasional message, or leaves that to
+// its acknowledgement. That takes no timer, and the next device finds the window in the processor's
+// cache.
 func (c *Connection) releaseInboundWindow(w *Worker) {
 	if c.state != connLive {
 		return
 	}
 	c.client.mu.Lock()
-	isReleased := c.client.sess.ReleaseSmallInboundWindow()
+	needsTimer := !c.client.sess.ReleaseSmallInboundWindow()
 	c.client.mu.Unlock()
-	if !isReleased {
+	if needsTimer {
 		c.noteWindowUse(w)
 	}
 }

@@ -183,3 +183,15 @@ func TestAcknowledgedPublishHoldsNoWindow(t *testing.T) {
 		t.Error("the connection has a timer for its inbound window")
 	}
 }
+
+// The same holds for a message whose acknowledgement waits for the disk.
+func TestStoredPublishHoldsNoWindow(t *testing.T) {
+	h := newOwner(t)
+	h.dial(t, mqtt.V5, "reader", keep).subscribe("a", 1)
+	device := h.dial(t, mqtt.V5, "camera", keep)
+	device.publish(mqtt.Publish{Topic: []byte("a"), QoS: 1, PacketID: 1})
+	device.quiet()
+	if h.find("camera").hasFlag(holdsWindows) {
+		t.Error("the connection has a timer for its inbound window")
+	}
+}

@@ -479,6 +479,10 @@ func (w *Worker) answerPublisher(c *Client, t session.AckTicket, r PublishResult
 	w.emitTo, w.emitFor = c.activeConn, c
 	err := c.sess.Acknowledge(t, r.Answer, w.emit)
 	w.resumeIfBelowReceiveMax(c)
+	// A connection that is being read still needs the window; see releaseInboundWindow.
+	if w.reading == nil && c.activeConn != nil && c.activeConn.conn.Loop() == w.turn.Loop() {
+		c.sess.ReleaseSmallInboundWindow()
+	}
 	return explainRejection(err)
 }
 

@@ -25,12 +25,13 @@ func (s *Session) ReleaseIdleWindows() {
 
 // ReleaseSmallInboundWindow frees the inbound window if it is empty and has never held more than a
 // few messages. Unlike ReleaseIdleWindows, it can be called after each read. It reports whether the
-// session has no inbound window now.
+// window is gone, or will be if the caller calls it again after the pending acknowledgements.
 func (s *Session) ReleaseSmallInboundWindow() bool {
-	if s.in != nil && len(s.in.ring) <= pooledSlots {
-		s.releaseInboundWindow()
+	if s.in == nil || len(s.in.ring) > pooledSlots {
+		return s.in == nil
 	}
-	return s.in == nil
+	s.releaseInboundWindow()
+	return s.in == nil || s.in.ids.n == 0
 }
 
 func (s *Session) releaseInboundWindow() {
