@@ -159,12 +159,13 @@ func (p *Partition) Apply(entries []replog.Entry) error {
 				had = end
 				// Cache only on a leader that has consumers.
 				if p.mu.used > 0 && p.mu.dispatcher != nil {
-					p.mu.tail.add(p.set.caches, e.Index, n, c.Data, entrySize(e))
+					p.mu.tail.add(p.set.caches, e.Index, n, c.Data)
 				}
 			}
 		}
 	}
 	p.set.clock.NotBefore(m.Time())
+	p.mu.tail.evictBefore(p.set.caches, m.Floor())
 	p.reportLosses()
 	p.setRoom(m.Applied(), m.Room())
 	if p.mu.dispatcher != nil && m.SettledBytes() >= max(p.mu.settledBefore+urgentSettledBytes, m.PendingBytes()) {
@@ -208,15 +209,6 @@ func (p *Partition) Succeeds(e *replog.Entry) bool {
 		t.bytes = t.bytes + bytes
 	}
 	return true
-}
-
-// entrySize returns the total size of the commands of e. That is the memory cost of caching any one
-// command, because a cached command keeps the whole entry in memory.
-func entrySize(e *replog.Entry) (bytes int) {
-	for i := range e.Commands {
-		bytes += len(e.Commands[i].Data)
-	}
-	return bytes
 }
 
 // Snapshot implements replog.StateMachine.

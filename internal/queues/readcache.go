@@ -3,6 +3,7 @@ package queues
 import (
 	"bytes"
 	"fmt"
+	"math/bits"
 	"slices"
 	"sort"
 	"sync"
@@ -11,8 +12,9 @@ import (
 	"github.com/millrace-mq/millrace/internal/store/partition"
 )
 
-// tailCache holds the most recently stored batches of a partition. Consumers that keep up with
-// publishers read from it instead of from disk.
+// tailCache holds copies of the most recently stored batches of a partition. Consumers that keep up
+// with publishers read from it instead of from disk. It reuses its memory, so that they cause no
+// garbage.
 type tailCache struct {
 	list  []cachedBatch // list[head:] holds the batches in log order
 	head  int
@@ -24,29 +26,39 @@ type cachedBatch struct {
 	index   uint64
 	command int
 	data    []byte
-	// cost is the memory charged for the batch, in bytes. The batches of one log entry share a
-	// buffer, which is charged to the first of them.
-	cost int
+	buffer  *[]byte // the pooled memory of data; nil in a logChunk
 }
 
 // cachedBatchOverhead is the bookkeeping memory for one cached batch, in bytes.
 const cachedBatchOverhead = 48
 
+// batchBuffers pools the memory of tail caches, by the result of bufferClass.
+var batchBuffers [4 * 32]sync.Pool
+
+// bufferClass returns the pool and the buffer size for n bytes. There are four sizes for each power
+// of two, so at most a fifth of a buffer is unused.
+func bufferClass(n int) (class, size int) {
+	n = max(n, 64) - 1
+	shift := bits.Len(uint(n)) - 3
+	return 4*shift + n>>shift&3, (n>>shift + 1) << shift
+}
+
 // add caches a batch if the node's cache budget allows it. It evicts the oldest entries to keep the
-// tail cache within half of the partition's share of the budget. cost is the size of the log entry
-// that contains the batch.
-func (c *tailCache) add(m *cacheBudget, index uint64, command int, data []byte, cost int) {
-	cost += cachedBatchOverhead
-	if n := len(c.list); n > c.head && c.list[n-1].index == index {
-		cost = cachedBatchOverhead // the entry's buffer is already charged
-	}
+// tail cache within half of the partition's share of the budget.
+func (c *tailCache) add(m *cacheBudget, index uint64, command int, data []byte) {
+	class, size := bufferClass(len(data))
+	cost := size + cachedBatchOverhead
 	for share := m.share() / 2; c.head < len(c.list) && (c.bytes+cost > share || !m.fits(cost)); {
 		c.evictOldest(m)
 	}
 	if !m.fits(cost) {
 		return
 	}
-	c.list = append(c.list, cachedBatch{index, command, data, cost})
+	buffer, _ := batchBuffers[class].Get().(*[]byte)
+	if buffer == nil {
+		buffer = new(make([]byte, 0, size))
+	}
+	c.list = append(c.list, cachedBatch{index, command, append(*buffer, data...), buffer})
 	c.bytes += cost
 	m.charge(cost)
 	if c.head > 64 && 2*c.head > len(c.list) {
@@ -56,12 +68,21 @@ func (c *tailCache) add(m *cacheBudget, index uint64, command int, data []byte, 
 	}
 }
 
-// evictOldest removes the batches of the oldest log entry.
 func (c *tailCache) evictOldest(m *cacheBudget) {
-	for index := c.list[c.head].index; c.head < len(c.list) && c.list[c.head].index == index; c.head++ {
-		c.bytes -= c.list[c.head].cost
-		m.charge(-c.list[c.head].cost)
-		c.list[c.head] = cachedBatch{}
+	buffer := c.list[c.head].buffer
+	class, size := bufferClass(cap(*buffer))
+	batchBuffers[class].Put(buffer)
+	c.bytes -= size + cachedBatchOverhead
+	m.charge(-size - cachedBatchOverhead)
+	c.list[c.head] = cachedBatch{}
+	c.head++
+}
+
+// evictBefore removes the batches of the log entries before index. Their memory is then still in
+// the processor's cache when the next batches need it.
+func (c *tailCache) evictBefore(m *cacheBudget, index uint64) {
+	for c.head < len(c.list) && c.list[c.head].index < index {
+		c.evictOldest(m)
 	}
 }
 

@@ -173,8 +173,8 @@ type GroupConfig struct {
 	// flight at a time and whose followers serve no reads.
 	PacedEarly bool
 	// BorrowsData declares that the state machine keeps no reference to Command.Data after Apply
-	// returns, at least before this replica becomes the leader. Replay at startup then does not
-	// need to copy the data.
+	// returns. Replay at startup then does not need to copy the data, and a single replica reuses
+	// the memory of its entries.
 	BorrowsData bool
 	// ReserveShare returns how much of the reserved disk space the replica may use to store entries
 	// received from its leader. catchingUp is true if entries after the received ones are already

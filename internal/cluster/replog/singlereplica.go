@@ -51,10 +51,15 @@ func (g *Group) writeDirectly(frames []commandFrame) {
 	for i := range frames {
 		n := &ns[i]
 		n.index, n.term = g.store.last+1+uint64(i), g.term
-		n.Index, n.Term, n.Data = &n.index, &n.term, bytes.Clone(frames[i].data)
+		n.Index, n.Term, n.Data = &n.index, &n.term, frames[i].data
+		if g.borrows {
+			g.store.reusable = append(g.store.reusable, &n.Entry)
+		} else {
+			n.Data = bytes.Clone(n.Data)
+			putBuffer(frames[i].data)
+		}
 		es = append(es, &n.Entry)
 		g.inFlight = append(g.inFlight, pendingCommandFrame{term: g.term, proposers: frames[i].proposers, size: len(n.Data)})
-		putBuffer(frames[i].data)
 	}
 	g.store.unreported += uint64(len(es))
 	g.persist(es, nil, nil, &pendingLogWrite{g: g, direct: true, deferSync: g.mayDeferSync(frames), reserved: room})

@@ -3,6 +3,7 @@ package replog
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 
 	"go.etcd.io/raft/v3"
@@ -30,11 +31,14 @@ type raftStorage struct {
 	// log. It is 0 if unknown.
 	lastTerm, termFrom uint64
 
-	recent            []*raftpb.Entry // the newest entries, contiguous and ending at last
-	recentSize        int             // total data size of recent, in bytes
-	durable           uint64          // entries up to this index are synced
-	convert           []wal.Entry     // reusable buffer for append
-	snapshotRequested bool            // Raft needs a new snapshot to send to a follower
+	recent     []*raftpb.Entry // the newest entries, contiguous and ending at last
+	recentSize int             // total data size of recent, in bytes
+	// reusable lists the entries from writeDirectly that Raft has never seen, oldest first. Their
+	// data returns to the pool when they leave recent.
+	reusable          []*raftpb.Entry
+	durable           uint64      // entries up to this index are synced
+	convert           []wal.Entry // reusable buffer for append
+	snapshotRequested bool        // Raft needs a new snapshot to send to a follower
 	// sending is true while Raft reads entries only to send them to followers. The Entries method
 	// may then return an empty result and read from disk in the background.
 	sending bool
@@ -144,6 +148,7 @@ func (s *raftStorage) Entries(lo, hi, maxSize uint64) ([]*raftpb.Entry, error) {
 	case lo <= s.appliedEarly:
 		return s.placeholders(lo, min(hi, s.appliedEarly+1))
 	}
+	s.reusable = nil // Raft may keep the result
 	from := s.recentFrom()
 	if lo >= from {
 		return limitSize(s.recent[lo-from:hi-from:hi-from], maxSize), nil
@@ -247,7 +252,7 @@ func (s *raftStorage) append(es []*raftpb.Entry) []wal.Entry {
 	if first := es[0].GetIndex(); first <= s.last {
 		keep := first - min(first, s.recentFrom())
 		s.recentSize -= dataSize(s.recent[keep:])
-		s.recent = s.recent[:keep:keep]
+		s.recent, s.reusable = s.recent[:keep:keep], nil
 		s.last, s.lastTerm = first-1, 0
 		s.durable = min(s.durable, s.last)
 	}
@@ -295,6 +300,11 @@ func (s *raftStorage) drop(n int) {
 	if len(s.recent) == 0 {
 		s.recent = nil
 	}
+	n = 0
+	for ; n < len(s.reusable) && s.reusable[n].GetIndex() < s.recentFrom(); n++ {
+		putBuffer(s.reusable[n].Data)
+	}
+	s.reusable = slices.Delete(s.reusable, 0, n)
 }
 
 // dataSize returns the total size of the entries' data in bytes.
@@ -348,7 +358,7 @@ func (s *raftStorage) worthCompacting(index uint64) bool {
 func (s *raftStorage) reset(base wal.CompactionPoint) {
 	s.base = base
 	s.last, s.durable = base.Index, base.Index
-	s.recent = nil
+	s.recent, s.reusable = nil, nil
 	s.recentSize = 0
 	s.lastTerm = 0
 }

@@ -45,7 +45,8 @@ type Delivery struct {
 	// Time is when the message was stored, in Unix milliseconds.
 	Time int64
 	// Count is the delivery count within the group; it is 1 for the first delivery.
-	Count   uint32
+	Count uint32
+	// Message points into memory that is reused after the offer.
 	Message Message
 }
 
