@@ -255,9 +255,8 @@ func startNode(ctx context.Context, cfg *config.Config, log *slog.Logger, o opti
 	}
 	access.UseCPUSlots(poller.CPUSlots())
 	poller.CPUSlots().LimitBytes(cmp.Or(bo.MemoryLimit/8, maxHandshakeQueueBytes))
-	// In a cluster, the log also holds the replicas of other nodes, whose publishers are unknown.
-	if cfg.Storage.CommitInterval == 0 && cfg.Storage.SyncInterval == 0 && cfg.Cluster.Address == "" {
-		bo.Pacer = new(wal.CommitPacer)
+	if cfg.Storage.CommitInterval == 0 && cfg.Storage.SyncInterval == 0 {
+		bo.Pacer = &wal.CommitPacer{IsReplicated: cfg.Cluster.Address != ""}
 	}
 	n := &Node{
 		log: log, logs: logs, name: cfg.Node.Name, config: cfg, source: o.source, access: access, hasDataDir: o.disk.IsOnOS(),

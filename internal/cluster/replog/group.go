@@ -303,10 +303,19 @@ func (g *Group) shouldBatch() bool {
 		return true
 	case len(g.inFlight) == 0:
 		return false
+	case g.awaitsPacedSync():
+		return true
 	case g.pace.on && len(g.mu.in.frames) <= 1 && g.Settings().Mode != ModeLeader:
 		return true
 	}
 	return g.host.queue.length.Load() >= batchingQueueLength
+}
+
+// awaitsPacedSync reports whether the leader's last entry waits for a sync that wal.CommitPacer
+// delays. The proposals until then form one entry, which saves each follower the same number of
+// messages and syncs. It must be called with g.mu held, and while no worker is running the group.
+func (g *Group) awaitsPacedSync() bool {
+	return g.host.opt.Log.IsPacing() && g.store.durable < g.store.last && len(g.mu.in.frames) == 1 && !g.pace.on && len(g.conf().nodes) > 1
 }
 
 // recycleInbox saves the slices of a processed inbox for reuse. It must be called with g.mu held.

@@ -49,6 +49,7 @@ func (c *channels) Send(node, group uint64, m *raftpb.Message) {
 type live struct {
 	hosts    []*Host
 	logs     []*wal.Log
+	pacer    wal.CommitPacer // of the first node
 	machines []map[uint64]*list
 	stop     func()
 }
@@ -62,7 +63,11 @@ func newLive(t testing.TB, nodes, groups int, fs func(i int) (vfs.FS, string)) *
 	var wg sync.WaitGroup
 	for i := range nodes {
 		disk, dir := fs(i)
-		log, err := wal.Open(wal.Options{FS: disk, Dir: dir, SegmentSize: 16 << 20, SpareSegments: 3, Reserve: 1})
+		o := wal.Options{FS: disk, Dir: dir, SegmentSize: 16 << 20, SpareSegments: 3, Reserve: 1}
+		if i == 0 {
+			l.pacer.IsReplicated, o.Pacer = true, &l.pacer
+		}
+		log, err := wal.Open(o)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -2,7 +2,11 @@ package replog
 
 import (
 	"testing"
+	"testing/synctest"
+	"time"
 
+	"github.com/millrace-mq/millrace/internal/platform/vfs"
+	"github.com/millrace-mq/millrace/internal/platform/vfs/memdisk"
 	"github.com/millrace-mq/millrace/internal/store/wal"
 )
 
@@ -140,4 +144,34 @@ func TestPacedGroupsUnderRandomFaults(t *testing.T) {
 			}
 		}
 	}
+}
+
+// Independent publishers send 2,000 messages per second. Their leader's log syncs every 5 ms, and
+// so must the followers' logs, which know nothing about the publishers.
+func TestLeaderWithPacedSyncsBatchesEntries(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const messages = 2000
+		l := newLive(t, 3, 1, func(int) (vfs.FS, string) { return memdisk.New(), "wal" })
+		defer l.stop()
+		g := l.leader(t, 0)
+		if g.host != l.hosts[0] {
+			t.Fatal("the first member does not lead")
+		}
+		outcomes := make(outcomeChan, messages)
+		for i := range uint32(messages) {
+			l.pacer.NotePublisher(i)
+			if err := g.Propose(Proposal{Data: []byte("x"), Proposer: outcomes}); err != nil {
+				t.Fatal(err)
+			}
+			time.Sleep(time.Second / messages)
+		}
+		for range messages {
+			if o := <-outcomes; o.Err != nil {
+				t.Fatal(o.Err)
+			}
+		}
+		if syncs := l.logs[1].Stats().Syncs; syncs > messages/5 {
+			t.Errorf("a follower synced %d times for %d messages", syncs, messages)
+		}
+	})
 }

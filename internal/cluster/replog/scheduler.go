@@ -132,7 +132,7 @@ func (g *Group) wake() {
 // wakeIfNeeded schedules an idle group, unless it is paced and its input can wait (see pace.go). A
 // running group checks its input at the end of its turn. It must be called with g.mu held.
 func (g *Group) wakeIfNeeded() {
-	if g.mu.run == idle && (!g.pace.on || g.needsTurn()) {
+	if g.mu.run == idle && (!g.pace.on && !g.awaitsPacedSync() || g.needsTurn()) {
 		g.wake()
 	}
 }

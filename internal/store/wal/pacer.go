@@ -15,15 +15,19 @@ import (
 //
 // The zero value is ready to use. A CommitPacer serves one Log.
 type CommitPacer struct {
+	// IsReplicated is true in a cluster, and must be set before the first use. The log then also
+	// holds the messages of other nodes' publishers, and each write costs every replica a sync.
+	IsReplicated bool
+
 	// publishers is a set of hashes. Collisions only lower the count of a large set.
 	publishers [4]atomic.Uint64
+	pacing     atomic.Bool // only the log's writer changes it
 
 	// Only the log's writer uses the following fields.
 	counted time.Time // when publishers was last cleared
 	resume  time.Time // no sync is delayed before this time
-	pacing  bool
-	credit  int  // see minCredit
-	delays  uint // number of delays so far
+	credit  int       // see minCredit
+	delays  uint      // number of delays so far
 }
 
 const (
@@ -33,6 +37,8 @@ const (
 	minPacedPublishers = 12
 	// maxPacedBytes is the size above which a batch is efficient without a delay.
 	maxPacedBytes = 32 << 10
+	// A node of the smallest cluster sees a third of the publishers, and the bytes of all.
+	clusterFactor = 3
 	// A worthwhile delay adds one to the credit, and another delay subtracts two. At minCredit,
 	// pacing stops for pacingPause, and the credit returns to 0. Publishers that wait for their
 	// acknowledgements thus lose less than 1% of their throughput, and a short burst or stall in
@@ -52,6 +58,9 @@ func (p *CommitPacer) NotePublisher(hash uint32) {
 	}
 }
 
+// IsPacing reports whether Options.Pacer currently delays syncs. It is safe for concurrent use.
+func (l *Log) IsPacing() bool { return l.opt.Pacer != nil && l.opt.Pacer.pacing.Load() }
+
 // takePublishers returns the number of publishers since its previous call.
 func (p *CommitPacer) takePublishers() (n int) {
 	for i := range p.publishers {
@@ -64,12 +73,16 @@ func (p *CommitPacer) takePublishers() (n int) {
 // pause delays the next batch if that is worthwhile. Its arguments are the start time and the size
 // in bytes of the batch that was just committed.
 func (p *CommitPacer) pause(began time.Time, size int) {
-	if elapsed := began.Sub(p.counted); !p.pacing && elapsed >= pacedInterval {
-		many := time.Duration(p.takePublishers())*pacedInterval/minPacedPublishers >= elapsed
-		p.pacing = many && size <= maxPacedBytes && !began.Before(p.resume)
+	minPublishers, isSmall := minPacedPublishers, size <= maxPacedBytes
+	if p.IsReplicated {
+		minPublishers, isSmall = minPacedPublishers/clusterFactor, size <= maxPacedBytes*clusterFactor
+	}
+	if elapsed := began.Sub(p.counted); !p.pacing.Load() && elapsed >= pacedInterval {
+		many := time.Duration(p.takePublishers())*pacedInterval/time.Duration(minPublishers) >= elapsed
+		p.pacing.Store(many && isSmall && !began.Before(p.resume))
 	}
 	rest := pacedInterval - time.Since(began)
-	if !p.pacing || rest <= 0 { // a slow disk makes the batches large enough
+	if !p.pacing.Load() || rest <= 0 { // a slow disk makes the batches large enough
 		return
 	}
 	// The wake-up in the middle costs CPU time, so steady traffic is examined less often.
@@ -82,14 +95,15 @@ func (p *CommitPacer) pause(began time.Time, size int) {
 	time.Sleep(pacedInterval - time.Since(began))
 	late := p.takePublishers()
 	switch {
-	case max(early, late) <= minPacedPublishers/3:
-		p.pacing = false
-	case late > early/4 && size <= maxPacedBytes:
+	case max(early, late) <= minPublishers/3:
+		p.pacing.Store(false)
+	case late > early/4 && isSmall:
 		p.credit = min(p.credit+1, maxCredit)
 	default:
 		p.credit -= 2
 		if p.credit <= minCredit {
-			p.pacing, p.credit, p.resume = false, 0, p.counted.Add(pacingPause)
+			p.pacing.Store(false)
+			p.credit, p.resume = 0, p.counted.Add(pacingPause)
 		}
 	}
 }
