@@ -125,7 +125,8 @@ func (ac *AccessControl) RecheckUsers(names map[string]bool) {
 			c.mu.Lock()
 			user, x := c.user(), c.readRare()
 			hasLogin := x.packed != "" || x.full != nil
-			hasToken := x.full != nil && x.full.Method == access.ByJWT // a token can replace the name
+			// A token can replace the name.
+			hasToken := x.full != nil && x.full.Method == access.ByJWT
 			c.mu.Unlock()
 			if hasLogin && (names[user] || names[access.FoldName(user)] || hasToken) {
 				visit(c)

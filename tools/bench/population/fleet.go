@@ -52,7 +52,7 @@ type fleet struct {
 	unacked                  map[commandID]uint64 // sequence numbers
 	undelivered              map[uint64]time.Time // time of the PUBACK, by sequence number
 	sequence                 uint64
-	reportCount              uint64              // the sequence number of the next telemetry message
+	reportCount              uint64              // next sequence number of telemetry
 	firstCheckedReport       uint64              // earlier ones may precede the subscription
 	topic                    []byte              // scratch buffer
 	report                   [telemetrySize]byte // payload of telemetry
