@@ -103,3 +103,16 @@ groups:
         annotations:
           summary: "Replicas on node {{ $labels.node }} are out of sync"
           description: "{{ $value }} replicas are lagging. Until they catch up, the failure of another node can make their queues unavailable."
+
+      # An example for a service level objective (SLO): 99% of the messages are acknowledged within
+      # 100 ms. It fires while the error budget of 30 days would last less than about two days.
+      # To change the limit, set "le" to another bucket of the histogram.
+      - alert: MillraceAckLatencyBudgetBurn
+        expr: |
+          1 - sum by (job) (rate(millrace_ack_duration_seconds_bucket{le="0.1"}[1h])) / sum by (job) (rate(millrace_ack_duration_seconds_count[1h])) > 14.4 * 0.01
+          and
+          1 - sum by (job) (rate(millrace_ack_duration_seconds_bucket{le="0.1"}[5m])) / sum by (job) (rate(millrace_ack_duration_seconds_count[5m])) > 14.4 * 0.01
+        labels: {severity: warning}
+        annotations:
+          summary: Acknowledgements are slow
+          description: "{{ $value | humanizePercentage }} of the last hour's messages took more than 100 ms. Compare the disk sync latency and the event loop lag of the nodes."

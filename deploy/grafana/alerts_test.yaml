@@ -91,3 +91,18 @@ tests:
             exp_annotations:
               summary: "Alarm connector_waits on b: pager"
               description: "For details, run: millrace timeline. The troubleshooting guide explains each alarm."
+  - name: latency objective
+    interval: 1m
+    input_series:
+      - {series: 'millrace_ack_duration_seconds_count{job="millrace"}', values: '0+100x140'}
+      - {series: 'millrace_ack_duration_seconds_bucket{job="millrace", le="0.1"}', values: '0+50x70 3600+100x69'}
+    alert_rule_test:
+      - eval_time: 65m
+        alertname: MillraceAckLatencyBudgetBurn
+        exp_alerts:
+          - exp_labels: {severity: warning, job: millrace}
+            exp_annotations:
+              summary: Acknowledgements are slow
+              description: "50% of the last hour's messages took more than 100 ms. Compare the disk sync latency and the event loop lag of the nodes."
+      - eval_time: 80m
+        alertname: MillraceAckLatencyBudgetBurn

@@ -65,7 +65,8 @@ type broadcastList struct {
 type broadcast struct {
 	number uint64
 	pass   *broadcastPass
-	index  int // position in the pass
+	index  int     // position in the pass
+	start  instant // when the message was routed
 
 	// These fields are copied from the Publication.
 	m           *message.Message
@@ -122,7 +123,7 @@ func (p *Publication) startBroadcast(n int) bool {
 		return false
 	}
 	x := &broadcast{m: p.m.Keep(), blob: p.blob, shards: p.shards & p.localShards, durableOnly: p.durableOnly, routing: p.routing, postponed: p.postponed}
-	x.durableOnly = x.durableOnly || p.wasDelivered()
+	x.start, x.durableOnly = p.w.turnStart(), x.durableOnly || p.wasDelivered()
 	filters := p.listMatchedFilters()
 	q.mu.Lock()
 	defer q.mu.Unlock()

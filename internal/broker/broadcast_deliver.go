@@ -134,7 +134,7 @@ func (c *Client) appendSubscriptions(dst []*subscription, filters []string) []*s
 func (w *Worker) deliverBatch(c *Client, subs []*subscription, batch []*broadcast, encoded []encodedPublishCache) {
 	p, cost := w.broadcast.p, 0
 	for _, x := range batch {
-		p.m = x.m
+		p.m, p.broadcastStart = x.m, x.start
 		p.waits = x.pending != nil
 		p.pending = x.pending
 		p.blob = x.blob

@@ -130,6 +130,7 @@ type Options struct {
 
 // Broker is the MQTT broker of one node. Its methods are safe for concurrent use.
 type Broker struct {
+	created time.Time // see readInstant
 	// Each feature has a type that owns its state.
 	Shards    Shards
 	Access    AccessControl
@@ -206,7 +207,8 @@ type Broker struct {
 // work.
 func New(o Options, poller *netpoll.Poller) *Broker {
 	b := &Broker{
-		o: o, poller: poller, loops: poller.Loops(), clients: newClientRegistry(), router: topic.NewRouter[subscription](),
+		created: time.Now(),
+		o:       o, poller: poller, loops: poller.Loops(), clients: newClientRegistry(), router: topic.NewRouter[subscription](),
 		refusals: insight.NewRefusals(o.RefusalDelay), clock: poller.Clock(), seed: maphash.MakeSeed(), stop: make(chan struct{}),
 	}
 	b.Overload.init(b)

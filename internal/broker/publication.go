@@ -16,6 +16,8 @@ import (
 // serve as callbacks, such as the deliver field, are created only once, to avoid allocating
 // closures per message.
 type Publication struct {
+	broadcastStart instant // broadcast.start; 0 unless this is the publication of a broadcast pass
+
 	w *Worker
 	publicationState
 

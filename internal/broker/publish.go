@@ -113,7 +113,7 @@ func (c *Connection) publish(w *Worker, packet *mqtt.Publish, in session.Publish
 // topic.
 func (c *Connection) publishAuthorized(w *Worker, packet *mqtt.Publish, in session.PublishVerdict) error {
 	var err error
-	p, to := c.beginPublication(w, packet), AckTarget{client: c.client, ticket: in.Ticket, repeated: c.isRepeated(packet)}
+	p, to := c.beginPublication(w, packet), AckTarget{client: c.client, ticket: in.Ticket, readAt: w.turnStart(), repeated: c.isRepeated(packet)}
 	p.ticket = in.Ticket
 	if w.b.topTalkers.Running() != nil {
 		w.countTraffic(c.client, p.m, true)
@@ -279,6 +279,7 @@ func (c *Connection) acknowledge(w *Worker, packet *mqtt.Publish, t session.AckT
 	w.emitTo, w.emitFor = c, client
 	client.mu.Lock()
 	w.endSpan(client, t, v)
+	w.latency.acks.add(w.b, w.turnStart(), 1)
 	err := client.sess.Acknowledge(t, v, w.emit)
 	w.resumeIfBelowReceiveMax(client)
 	// Acknowledgements are sent in order, so a temporary rejection may have to wait behind earlier

@@ -37,6 +37,7 @@ type AckTarget struct {
 	// resend records whether a message from the publisher's connection has failed. It is nil if no
 	// client would resend this message.
 	resend *expectedResend
+	readAt instant // when the PUBLISH was read
 	// admitted is set when the message has passed Publication.admit and can no longer be rejected.
 	admitted       bool
 	repeated       bool // see Connection.isRepeated
@@ -434,6 +435,9 @@ func (w *Worker) AcknowledgeAll(to []AckTarget, result func(i int) PublishResult
 		if r.Answer.Code.IsError() && !r.Unknown && held.activeConn != nil && queue != "" {
 			who := insight.RefusalKey{Client: held.id(), What: "publish refused", Code: r.Answer.Code}
 			w.recordRefusal(held.activeConn, who, message.QueuePrefix+queue, reasonOf(r.Answer), false)
+		}
+		if p.ticket != 0 && p.readAt != 0 && !r.Unknown {
+			w.latency.acks.add(w.b, p.readAt, 1)
 		}
 		if err := w.answerPublisher(held, p.ticket, r); err != nil {
 			connection := held.activeConn

@@ -186,7 +186,7 @@ func (c *Connection) routeAndAckBurst(p *Publication, only *subscription, payloa
 		} else if s := p.pick(p.matches.Groups[0]); s != nil {
 			p.offerToMember(s, false)
 		}
-		if c.ackWhenSaved(p, p.unsaved(), AckTarget{client: client, ticket: *ticket}, answer) {
+		if c.ackWhenSaved(p, p.unsaved(), AckTarget{client: client, ticket: *ticket, readAt: w.turnStart()}, answer) {
 			*ticket = 0
 		}
 	}
@@ -196,6 +196,7 @@ func (c *Connection) routeAndAckBurst(p *Publication, only *subscription, payloa
 	for _, t := range tickets {
 		if t != 0 {
 			_ = client.sess.Acknowledge(t, answer, w.emit) // only a rejection can return an error
+			w.latency.acks.add(w.b, w.turnStart(), 1)
 		}
 	}
 	w.resumeIfBelowReceiveMax(client)
@@ -303,6 +304,7 @@ func (p *Publication) sendRest(c *Client, s *subscription, d *session.Delivery) 
 		*encoded = w.turn.End(buf)
 	}
 	w.countSent(c.tenant(), d.QoS, len(rest), size)
+	p.noteDeliveries(len(rest))
 	c.activeConn.writeNow(w, *encoded)
 	p.burst.rest = p.burst.rest[len(rest):]
 }

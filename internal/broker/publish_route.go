@@ -403,6 +403,9 @@ func (p *Publication) deliverLocked(c *Client, s *subscription, same *encodedPub
 		}
 	}
 	w.apply(c, p.m, &d, same)
+	if d.Verdict == session.Send {
+		p.noteDeliveries(1)
+	}
 	if len(p.burst.rest) > 0 {
 		p.sendRest(c, s, &d)
 	}

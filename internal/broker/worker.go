@@ -16,10 +16,11 @@ import (
 // buffers are reused so that the hot path does not allocate. Each event loop owns one Worker; turns
 // outside the loops borrow one from a pool. Other goroutines may read only its atomic counters.
 type Worker struct {
-	b     *Broker
-	turn  *netpoll.Turn
-	index int // index of the event loop, or noLoop
-	stats workerStats
+	b       *Broker
+	turn    *netpoll.Turn
+	index   int // index of the event loop, or noLoop
+	stats   workerStats
+	latency workerLatency
 	// retaining is odd while the worker is storing and routing a retained message. It is
 	// incremented once before and once after that work; see retainedReplayBarrier.
 	retaining atomic.Uint64
@@ -161,6 +162,7 @@ func (w *Worker) EndTurn() {
 	if len(w.usage) > 0 {
 		w.flushUsage()
 	}
+	w.endLatencyTurn()
 }
 
 // flushState proposes the commands buffered in the session and retained message shards. A shard

@@ -192,7 +192,7 @@ func TestOverview(t *testing.T) {
 	s.createQueue("orders", 3)
 	s.connects("lamp")
 	p := open(t, s.url, "/")
-	p.sees("Messages in", "Broker latency", "Clients 1", "Queue depth 3", "Messages per second", "127.0.0.1:")
+	p.sees("Messages in", "Delivery p99", "Clients 1", "Queue depth 3", "Messages per second", "127.0.0.1:")
 	p.sees("Disk usage", "Queue orders", "millrace queue purge orders")
 	const whole = `[...document.querySelectorAll('.chart')].every(c =>
 		c.querySelector('.u-over').getBoundingClientRect().bottom + 5 < c.querySelector('.u-wrap').getBoundingClientRect().bottom)`

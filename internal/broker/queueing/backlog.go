@@ -199,6 +199,7 @@ func (w *worker) deliverToMember(cs *consumer, p *queues.Partition, d *partition
 	s := c.Session().Lease(w.Turn().Now(), m, &w.options, token)
 	w.Send(c, m, &s)
 	m.Return()
+	w.noteDelivery(d, &s)
 	switch {
 	case s.Reason == session.NoRoom:
 		return cs.block(p)

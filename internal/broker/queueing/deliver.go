@@ -58,6 +58,7 @@ func (w *worker) Deliver(p *queues.Partition, dc *queues.Consumer, d *partition.
 		w.Send(c, m, &s)
 	} else {
 		w.SendLeased(c, m, &s)
+		w.noteDelivery(d, &s)
 	}
 	m.Return()
 	switch {
@@ -75,6 +76,13 @@ func (w *worker) Deliver(p *queues.Partition, dc *queues.Consumer, d *partition.
 		return partition.Unfit
 	}
 	return queues.MessageExpired
+}
+
+// noteDelivery records the latency of d, unless it is a redelivery or the session has refused it.
+func (w *worker) noteDelivery(d *partition.Delivery, s *session.Delivery) {
+	if d.Count <= 1 && s.Verdict != session.Dropped {
+		w.NoteQueuedDelivery(max(d.Time, d.Message.NotBefore))
+	}
 }
 
 // topicOf returns the topic on which m is delivered, which always matches the consumer's filter.

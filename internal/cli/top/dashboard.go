@@ -286,6 +286,8 @@ func drawState(c *screen.Canvas, x *Sample) {
 		disk = screen.StyledText{Text: ", disk full: less than " + screen.Size(float64(x.Disk.MinFree)) + " free", Style: screen.Bad}
 	}
 	c.Line(screen.StyledText{Text: memory}, disk)
+	l := &x.Latency
+	c.Line(screen.StyledText{Text: "p50/p99 ms: deliver " + formatPercentiles(l.Delivery) + ", acknowledge " + formatPercentiles(l.Ack) + ", disk sync " + formatPercentiles(l.Disk)})
 	for _, l := range []struct {
 		what   string
 		rate   float64
@@ -304,6 +306,13 @@ func drawState(c *screen.Canvas, x *Sample) {
 		}
 		c.Line(screen.StyledText{Text: text, Style: style})
 	}
+}
+
+func formatPercentiles(p admin.Percentiles) string {
+	if p.P99 == 0 {
+		return "-"
+	}
+	return fmt.Sprintf("%.1f/%.1f", p.P50, p.P99)
 }
 
 // maxAlarms limits the number of alarms shown, to leave space for the tabs.

@@ -27,8 +27,9 @@ type Sample struct {
 	Subscriptions uint64 `json:"subscriptions"`
 	Retained      uint64 `json:"retained_messages"`
 
-	Rates  Rates `json:"rates"`
-	Memory struct {
+	Rates   Rates         `json:"rates"`
+	Latency admin.Latency `json:"latency"` // over the last 10 seconds
+	Memory  struct {
 		Used  uint64 `json:"used"`
 		Limit uint64 `json:"limit"` // 0 means no limit
 	} `json:"memory"`
@@ -122,7 +123,7 @@ func (s *Sampler) Sample(ctx context.Context) (*Sample, error) {
 	if x.Queues, err = s.queues(ctx, x.Time.Sub(cmp.Or(s.sampled, x.Time))); err != nil {
 		return nil, err
 	}
-	x.Alarms = o.Alarms
+	x.Alarms, x.Latency = o.Alarms, o.Latency
 	x.Missing = o.Missing
 	s.sampled = x.Time
 	var c admin.Cluster

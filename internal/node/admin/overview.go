@@ -52,10 +52,31 @@ type QueueTotals struct {
 	GroupBytes    uint64 `json:"group_bytes"`
 }
 
-// Latency holds the node's internal delays in milliseconds, averaged over the last 10 seconds.
+// Latency holds the node's internal delays over the last 10 seconds, in milliseconds.
 type Latency struct {
-	Loops float64 `json:"loops" doc:"Queueing delay of the busiest event loop, in milliseconds."`
-	Disk  float64 `json:"disk" doc:"Time that a disk sync takes, in milliseconds."`
+	Loops    float64     `json:"loops" doc:"Mean queueing delay of the busiest event loop, in milliseconds."`
+	Ack      Percentiles `json:"ack" doc:"Time from reading a QoS 1 or 2 message to acknowledging it."`
+	Delivery Percentiles `json:"delivery" doc:"Time from reading a message to passing it to a subscriber's connection."`
+	Disk     Percentiles `json:"disk" doc:"Time that a disk sync takes."`
+}
+
+// Percentiles describes a latency in milliseconds. Both values are 0 if nothing was measured.
+type Percentiles struct {
+	P50 float64 `json:"p50" doc:"Median, in milliseconds. 0 if nothing was measured."`
+	P99 float64 `json:"p99" doc:"99th percentile, in milliseconds. 0 if nothing was measured."`
+}
+
+func newLatency(l monitor.Latencies) Latency {
+	convert := func(p monitor.Percentiles) Percentiles {
+		return Percentiles{monitor.Milliseconds(p.P50), monitor.Milliseconds(p.P99)}
+	}
+	return Latency{monitor.Milliseconds(l.LoopWait), convert(l.Ack), convert(l.Delivery), convert(l.Disk)}
+}
+
+// slowest returns the higher of each value.
+func (l Latency) slowest(other Latency) Latency {
+	higher := func(a, b Percentiles) Percentiles { return Percentiles{max(a.P50, b.P50), max(a.P99, b.P99)} }
+	return Latency{max(l.Loops, other.Loops), higher(l.Ack, other.Ack), higher(l.Delivery, other.Delivery), higher(l.Disk, other.Disk)}
 }
 
 // Memory describes the heap usage of the process, in bytes.
@@ -95,7 +116,7 @@ type Alarm struct {
 type History struct {
 	Start   string             `json:"start" format:"date-time"`
 	Step    int64              `json:"step" doc:"Interval between points, in seconds."`
-	Series  map[string][]Point `json:"series" doc:"Time series, keyed by name. The names are the keys of the overview's 'rates' field, plus connections, clients, memory_used, disk_free, queue_messages, loop_latency and disk_latency. A cluster also has 'nodes', the number of nodes that measured the point. A queue has depth, messages_in, messages_out and received instead. A point is null if no measurement was taken."`
+	Series  map[string][]Point `json:"series" doc:"Time series, keyed by name. The names are the keys of the overview's 'rates' field, plus connections, clients, memory_used, disk_free, queue_messages, loop_latency, and ack_latency, delivery_latency and disk_latency with the suffixes _p50 and _p99. A cluster also has 'nodes', the number of nodes that measured the point. A queue has depth, messages_in, messages_out and received instead. A point is null if no measurement was taken."`
 	Missing []string           `json:"missing,omitempty" doc:"Cluster nodes that did not respond. The series still include their past values, from another node's copy."`
 }
 
@@ -140,7 +161,7 @@ func (nc *NodeComponents) localOverview(context.Context, *struct{}) (*nodeOvervi
 		RetainedMessages: state.RetainedMessages, RetainedBytes: state.RetainedBytes,
 		Rates: r.Rates, Totals: r.Totals, Dropped: s.ByReason("Dropped"), Refused: s.ByReason("ConnectsRefused"),
 		Queues:    QueueTotals{Count: s.Queues, Messages: s.QueueDepth, Bytes: s.QueueBytes, Groups: s.SharedBacklogs, GroupMessages: s.SharedMessages, GroupBytes: s.SharedMessageBytes},
-		Latency:   Latency{Loops: monitor.Milliseconds(r.LoopWait), Disk: monitor.Milliseconds(r.DiskWait)},
+		Latency:   newLatency(r.Latencies),
 		Memory:    Memory{Used: s.MemoryInUse, Resident: memory.Resident(), Limit: s.MemoryLimit},
 		Disk:      Disk{Free: s.DiskFree, MinFree: s.DiskMinFree, Full: s.LogFull == 1},
 		Listeners: []Listener{}, Alarms: []Alarm{},

@@ -69,7 +69,7 @@ func (o *Overview) addNode(n *nodeOverview) {
 	q.Groups, q.GroupMessages, q.GroupBytes = q.Groups+n.Queues.Groups, q.GroupMessages+n.Queues.GroupMessages, q.GroupBytes+n.Queues.GroupBytes
 	// Use the maximum and not the sum, because every node has a copy of the retained messages.
 	o.RetainedMessages, o.RetainedBytes = max(o.RetainedMessages, n.RetainedMessages), max(o.RetainedBytes, n.RetainedBytes)
-	o.Latency = Latency{max(o.Latency.Loops, n.Latency.Loops), max(o.Latency.Disk, n.Latency.Disk)}
+	o.Latency = o.Latency.slowest(n.Latency)
 	o.Memory = Memory{o.Memory.Used + n.Memory.Used, o.Memory.Resident + n.Memory.Resident, o.Memory.Limit + n.Memory.Limit}
 	if n.Disk.Full && !o.Disk.Full || n.Disk.Full == o.Disk.Full && n.Disk.Free < o.Disk.Free {
 		o.Disk = n.Disk

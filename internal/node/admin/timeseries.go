@@ -181,7 +181,7 @@ func addPoints(name string, a, b Point) Point {
 	switch {
 	case name == "disk_free":
 		return min(a, b)
-	case name == "queue_messages" || strings.HasSuffix(name, "_latency"):
+	case name == "queue_messages" || strings.Contains(name, "_latency"):
 		return max(a, b)
 	}
 	return a + b

@@ -14,6 +14,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/collectors"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
+	"github.com/millrace-mq/millrace/internal/platform/latency"
 	"github.com/millrace-mq/millrace/internal/protocol/drop"
 )
 
@@ -91,10 +92,21 @@ func (c *collector) Collect(to chan<- prometheus.Metric) {
 			for i, value := range m.values {
 				to <- prometheus.MustNewConstMetric(m.desc, m.kind, float64(f.Index(i).Uint())/m.divisor, value)
 			}
+		case reflect.Struct:
+			to <- newHistogram(m.desc, f.Interface().(latency.Distribution))
 		default:
 			to <- prometheus.MustNewConstMetric(m.desc, m.kind, float64(f.Uint())/m.divisor)
 		}
 	}
+}
+
+func newHistogram(desc *prometheus.Desc, s latency.Distribution) prometheus.Metric {
+	cumulative, count := make(map[float64]uint64, len(latency.Bounds)), uint64(0)
+	for i, bound := range latency.Bounds {
+		count += s.Counts[i]
+		cumulative[bound.Seconds()] = count
+	}
+	return prometheus.MustNewConstHistogram(desc, s.Total(), float64(s.Microseconds)/1e6, cumulative)
 }
 
 // labelValues returns the label values that are stored in a map key. The key is a string if the
@@ -176,6 +188,8 @@ func WriteReference(w io.Writer) error {
 		kind := "gauge"
 		if m.kind == prometheus.CounterValue {
 			kind = "counter"
+		} else if reflect.TypeFor[Sample]().Field(m.field).Type.Kind() == reflect.Struct {
+			kind = "histogram"
 		}
 		label := strings.ReplaceAll(m.label, ",", ", ")
 		if m.name == prefix+"messages_dropped_total" {

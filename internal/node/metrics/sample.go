@@ -1,11 +1,15 @@
 package metrics
 
-import "github.com/millrace-mq/millrace/internal/protocol/drop"
+import (
+	"github.com/millrace-mq/millrace/internal/platform/latency"
+	"github.com/millrace-mq/millrace/internal/protocol/drop"
+)
 
 // Sample holds the state of a node at one moment and its totals since startup. Each field is one
 // metric. The struct tags give the metric's name and help text. For arrays and maps, they also give
-// the labels and label values. A metric whose name ends in _total is a counter; any other is a
-// gauge. A field with the tag unit holds a duration in that unit, and is exposed in seconds.
+// the labels and label values. A metric whose name ends in _total is a counter, a
+// latency.Distribution is a histogram, and any other is a gauge. A field with the tag unit holds a
+// duration in that unit, and is exposed in seconds.
 type Sample struct {
 	Connections uint64 `metric:"connections" help:"Open connections, including those that have not sent CONNECT yet."`
 	Clients     uint64 `metric:"clients_connected" help:"Connected clients."`
@@ -140,15 +144,15 @@ type Sample struct {
 
 	LogLinesDropped [2]uint64 `metric:"log_lines_dropped_total" label:"reason" values:"repeated,unwritten" help:"Log lines that were not written to standard error. 'repeated': the same message occurred too often. 'unwritten': the process that reads standard error was too slow."`
 
-	LogBytes    uint64    `metric:"log_written_bytes_total" help:"Bytes written to the write-ahead log."`
-	LogRecords  uint64    `metric:"log_records_total" help:"Records appended to the write-ahead log."`
-	LogSyncs    uint64    `metric:"log_syncs_total" help:"Syncs (fsync) of the write-ahead log."`
-	LogSyncTime uint64    `metric:"log_sync_seconds_total" unit:"us" help:"Total time spent syncing the write-ahead log. Divide by millrace_log_syncs_total to get the mean sync latency."`
-	LogSegments [3]uint64 `metric:"log_segments" label:"kind" values:"hot,cold,free" help:"Segment files of the write-ahead log. 'hot' files are in active use, 'cold' files hold long-lived backlog, and 'free' files are ready for reuse."`
-	DiskFree    uint64    `metric:"disk_free_bytes" help:"Free space on the disk of node.data_dir, including reusable log segments."`
-	DiskUsed    [7]uint64 `metric:"disk_used_bytes" label:"kind" values:"queue,backlog,connector,sessions,retained,history,reclaimable" help:"Estimated disk space of the write-ahead log and the session store, by kind of data. 'backlog': backlogs of shared subscription groups. 'reclaimable': deleted data that waits to be freed, and log space that is allocated for reuse."`
-	DiskMinFree uint64    `metric:"disk_min_free_bytes" help:"Value of storage.min_free. When free disk space falls below this value, messages that need to be stored are rejected."`
-	LogFull     uint64    `metric:"log_full" help:"Becomes 1 when free disk space falls below storage.min_free, and returns to 0 when free space rises to storage.resume_free. While the value is 1, messages that need to be stored are rejected."`
+	LogBytes    uint64               `metric:"log_written_bytes_total" help:"Bytes written to the write-ahead log."`
+	LogRecords  uint64               `metric:"log_records_total" help:"Records appended to the write-ahead log."`
+	LogSyncs    uint64               `metric:"log_syncs_total" help:"Syncs (fsync) of the write-ahead log."`
+	LogSyncTime latency.Distribution `metric:"log_sync_duration_seconds" help:"Duration of a sync (fsync) of the write-ahead log."`
+	LogSegments [3]uint64            `metric:"log_segments" label:"kind" values:"hot,cold,free" help:"Segment files of the write-ahead log. 'hot' files are in active use, 'cold' files hold long-lived backlog, and 'free' files are ready for reuse."`
+	DiskFree    uint64               `metric:"disk_free_bytes" help:"Free space on the disk of node.data_dir, including reusable log segments."`
+	DiskUsed    [7]uint64            `metric:"disk_used_bytes" label:"kind" values:"queue,backlog,connector,sessions,retained,history,reclaimable" help:"Estimated disk space of the write-ahead log and the session store, by kind of data. 'backlog': backlogs of shared subscription groups. 'reclaimable': deleted data that waits to be freed, and log space that is allocated for reuse."`
+	DiskMinFree uint64               `metric:"disk_min_free_bytes" help:"Value of storage.min_free. When free disk space falls below this value, messages that need to be stored are rejected."`
+	LogFull     uint64               `metric:"log_full" help:"Becomes 1 when free disk space falls below storage.min_free, and returns to 0 when free space rises to storage.resume_free. While the value is 1, messages that need to be stored are rejected."`
 
 	DamagedFiles    uint64 `metric:"damaged_files" help:"Files of the write-ahead log or the session store that are known to be corrupt and have not been repaired."`
 	QuarantinedDirs uint64 `metric:"quarantined_directories" help:"Directories with corrupt data that remain in node.data_dir after the node was rebuilt from its peers."`
@@ -158,7 +162,10 @@ type Sample struct {
 	TablesFailing uint64 `metric:"tables_failing" help:"1 while session state cannot be written to disk, otherwise 0. The node retries until the write succeeds."`
 	TableFailures uint64 `metric:"table_failures_total" help:"Failed attempts to write session state to disk."`
 
-	Loops       uint64 `metric:"loops" help:"Number of event loops."`
+	Loops        uint64               `metric:"loops" help:"Number of event loops."`
+	AckTime      latency.Distribution `metric:"ack_duration_seconds" help:"Time from reading a QoS 1 or 2 PUBLISH to its PUBACK or PUBREC, including disk syncs and replication."`
+	DeliveryTime latency.Distribution `metric:"delivery_duration_seconds" help:"Time from reading a message to passing it to a subscriber's connection. For a durable queue or a backlog, it includes storing the message and waiting for a consumer. Redeliveries, replays and messages that wait in a session are not counted."`
+
 	LoopWait    uint64 `metric:"loop_wait_seconds" unit:"us" help:"Event loop lag: the time that a packet waits for the slowest event loop, averaged over the last 10 seconds."`
 	LongestTurn uint64 `metric:"loop_longest_turn_seconds" unit:"us" help:"Elapsed time of the longest event loop iteration (turn) in the last minute, updated every second. A loop reads no new packets until the iteration ends."`
 	Broadcasts  uint64 `metric:"broadcasts_pending" help:"Messages that are currently being delivered and have 128 or more subscribers."`

@@ -3,13 +3,9 @@ package monitor
 import (
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/store/wal"
+	"github.com/millrace-mq/millrace/internal/platform/latency"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 )
-
-// Latency is estimated without reading the clock for each message. Every message waits for its
-// event loop, and that delay is measured by posting a probe task once a second. A stored message
-// also waits for the disk, and that delay is measured by timing the syncs.
 
 // measureLoops posts a probe task to every event loop, and returns the longest time that one of
 // these tasks waited before it ran. It returns 0 if stop is closed first.
@@ -31,25 +27,46 @@ func (m *Monitor) measureLoops(stop <-chan struct{}) (slowest time.Duration) {
 	return slowest
 }
 
-// latencyMeans holds the mean latencies of the last measurement interval.
-type latencyMeans struct {
-	loops, disk time.Duration
-	log         wal.Stats // WAL counters at the last measurement
+// Percentiles describes a latency. Both values are 0 if nothing was measured.
+type Percentiles struct{ P50, P99 time.Duration }
+
+// Latencies holds the latencies of the last measurement interval.
+type Latencies struct {
+	LoopWait            time.Duration // mean delay of the slowest event loop
+	Ack, Delivery, Disk Percentiles   // see the histograms in metrics.Sample
 }
 
-// measure updates the means for the interval since the previous call: the mean of the event loop
-// delays in probes, and the mean duration of a disk sync. If there were no syncs, the disk latency
-// keeps its previous value.
-func (l *latencyMeans) measure(probes []time.Duration, log wal.Stats) {
+// latencyMeter derives Latencies from the histograms.
+type latencyMeter struct {
+	Latencies
+	acks, deliveries, syncs latency.Distribution // totals at the last measurement
+}
+
+// measure updates the latencies for the interval since the previous call. probes holds the results
+// of measureLoops.
+func (l *latencyMeter) measure(probes []time.Duration, sources *Sources) {
 	sum := time.Duration(0)
 	for _, p := range probes {
 		sum += p
 	}
-	l.loops = sum / time.Duration(max(1, len(probes)))
-	if n := log.Syncs - l.log.Syncs; n > 0 {
-		l.disk = (log.SyncTime - l.log.SyncTime) / time.Duration(n)
+	l.LoopWait = sum / time.Duration(max(1, len(probes)))
+	advance := func(last *latency.Distribution, now latency.Distribution) Percentiles {
+		interval := now.Since(*last)
+		*last = now
+		return Percentiles{interval.Quantile(0.5), interval.Quantile(0.99)}
 	}
-	l.log = log
+	acks, deliveries := sources.Broker.Latencies()
+	l.Ack, l.Delivery = advance(&l.acks, acks), advance(&l.deliveries, deliveries)
+	l.Disk = advance(&l.syncs, sources.Store.WAL.Stats().SyncTimes)
+}
+
+// seriesValues returns the latencies in milliseconds, in the order of seriesNames.
+func (l *Latencies) seriesValues() []float64 {
+	values := []float64{Milliseconds(l.LoopWait)}
+	for _, p := range []Percentiles{l.Ack, l.Delivery, l.Disk} {
+		values = append(values, Milliseconds(p.P50), Milliseconds(p.P99))
+	}
+	return values
 }
 
 // Milliseconds converts d to milliseconds with microsecond precision, for display.

@@ -68,7 +68,7 @@ type Monitor struct {
 		totals   [numCounters]uint64
 		rates    [numCounters]float64
 		latest   []float64 // the last point of the series; never modified
-		latency  latencyMeans
+		latency  latencyMeter
 		looked   int64 // when sample was taken
 		sample   metrics.Sample
 		alarms   alarms
@@ -79,7 +79,8 @@ type Monitor struct {
 // gauges.
 var seriesNames = [...]string{
 	"messages_in", "messages_out", "bytes_in", "bytes_out", "connects", "queue_in", "queue_out", "dropped", "refused",
-	"connections", "clients", "memory_used", "disk_free", "queue_messages", "loop_latency", "disk_latency",
+	"connections", "clients", "memory_used", "disk_free", "queue_messages", "loop_latency",
+	"ack_latency_p50", "ack_latency_p99", "delivery_latency_p50", "delivery_latency_p99", "disk_latency_p50", "disk_latency_p99",
 }
 
 const (
@@ -170,13 +171,12 @@ func (m *Monitor) measure(probes []time.Duration) {
 		values[i] = m.mu.rates[i]
 	}
 	m.mu.totals, m.mu.measured = totals, now
-	m.mu.latency.measure(probes, m.sources.Store.WAL.Stats())
-	m.loopWait.Store(uint64(m.mu.latency.loops.Microseconds()))
+	m.mu.latency.measure(probes, &m.sources)
+	m.loopWait.Store(uint64(m.mu.latency.LoopWait.Microseconds()))
 	links, connected := m.sources.Broker.Connected()
-	copy(values[numCounters:], []float64{
+	copy(values[numCounters:], append([]float64{
 		float64(links), float64(connected), float64(memory.InUse()), float64(max(0, m.sources.Store.WAL.FreeBytes())), float64(m.mu.sample.QueueDepth),
-		Milliseconds(m.mu.latency.loops), Milliseconds(m.mu.latency.disk),
-	})
+	}, m.mu.latency.seriesValues()...))
 	m.series.Add(now/1000, values)
 	m.mu.latest = values
 	select {
@@ -223,13 +223,12 @@ func (m *Monitor) Series(last time.Duration, points int) (start, step int64, ser
 
 // Report is a summary of the node's present state.
 type Report struct {
-	Started int64              // when the node started, in milliseconds on its clock
-	Rates   map[string]float64 // per second over the last 10 seconds, by series name
-	Totals  map[string]uint64  // totals since startup, by series name
-	// LoopWait and DiskWait are the mean event loop delay and sync time over the last 10 seconds.
-	LoopWait, DiskWait time.Duration
-	Sample             metrics.Sample // at most two seconds old; do not modify its maps
-	Alarms             []Alarm        // most severe first
+	Started   int64              // when the node started, in milliseconds on its clock
+	Rates     map[string]float64 // per second over the last 10 seconds, by series name
+	Totals    map[string]uint64  // totals since startup, by series name
+	Latencies Latencies          // over the last 10 seconds
+	Sample    metrics.Sample     // at most two seconds old; do not modify its maps
+	Alarms    []Alarm            // most severe first
 }
 
 // Report returns a summary of the node's current state.
@@ -242,7 +241,7 @@ func (m *Monitor) Report() *Report {
 	for i := range numCounters {
 		r.Rates[seriesNames[i]], r.Totals[seriesNames[i]] = m.mu.rates[i], totals[i]
 	}
-	r.LoopWait, r.DiskWait = m.mu.latency.loops, m.mu.latency.disk
+	r.Latencies = m.mu.latency.Latencies
 	r.Sample, r.Alarms = m.mu.sample, m.mu.alarms.list()
 	return r
 }

@@ -77,6 +77,7 @@ func (m *Monitor) Sample(s *metrics.Sample) {
 	if m.sources.Routing != nil {
 		s.AwaitingOwner = m.sources.Routing.Waiting()
 	}
+	s.AckTime, s.DeliveryTime = m.sources.Broker.Latencies()
 	s.Subscribes = c(broker.Subscribes)
 	s.Unsubscribes = c(broker.Unsubscribes)
 	s.MemoryLimit, s.MemoryInUse = uint64(m.sources.MemoryLimit), uint64(memory.InUse())
@@ -103,7 +104,7 @@ func (m *Monitor) Sample(s *metrics.Sample) {
 func (m *Monitor) sampleDisk(s *metrics.Sample) {
 	st := m.sources.Store
 	l := st.WAL.Stats()
-	s.LogBytes, s.LogRecords, s.LogSyncs, s.LogSyncTime = uint64(l.Written), uint64(l.Records), uint64(l.Syncs), uint64(l.SyncTime.Microseconds())
+	s.LogBytes, s.LogRecords, s.LogSyncs, s.LogSyncTime = uint64(l.Written), uint64(l.Records), uint64(l.Syncs), l.SyncTimes
 	s.LogSegments = [3]uint64{uint64(l.HotSegments), uint64(l.ColdSegments), uint64(l.FreeSegments)}
 	s.DiskFree, s.DiskMinFree = uint64(max(0, st.WAL.FreeBytes())), uint64(st.MinFree())
 	for kind, bytes := range st.Usage().ByKind {

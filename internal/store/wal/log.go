@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/platform/clock"
+	"github.com/millrace-mq/millrace/internal/platform/latency"
 	"github.com/millrace-mq/millrace/internal/platform/vfs"
 )
 
@@ -256,7 +257,8 @@ type Log struct {
 
 // statCounters holds the counters behind Stats.
 type statCounters struct {
-	records, payload, written, syncs, syncTime, copied, recycled atomic.Int64
+	records, payload, written, syncs, copied, recycled atomic.Int64
+	syncTimes                                          latency.Histogram
 }
 
 // Stats holds counters since Open, and the current number of segments.
@@ -266,8 +268,8 @@ type Stats struct {
 	Written      int64 // bytes written to segments, cold copies included
 	Copied       int64 // the part of Written that was copied to cold segments
 	Syncs        int64
-	SyncTime     time.Duration // total time spent in syncs
-	Recycled     int64         // number of times a free segment was reused
+	SyncTimes    latency.Distribution
+	Recycled     int64 // number of times a free segment was reused
 	HotSegments  int
 	ColdSegments int
 	FreeSegments int
@@ -278,10 +280,12 @@ func (l *Log) Stats() Stats {
 	l.mu.Lock()
 	hot, cold, free := len(l.mu.hot), len(l.mu.cold), len(l.mu.free)
 	l.mu.Unlock()
+	var syncTimes latency.Distribution
+	l.stats.syncTimes.AddTo(&syncTimes)
 	return Stats{
 		Records: l.stats.records.Load(), Payload: l.stats.payload.Load(),
 		Written: l.stats.written.Load(), Copied: l.stats.copied.Load(),
-		Syncs: l.stats.syncs.Load(), SyncTime: time.Duration(l.stats.syncTime.Load()), Recycled: l.stats.recycled.Load(),
+		Syncs: l.stats.syncs.Load(), SyncTimes: syncTimes, Recycled: l.stats.recycled.Load(),
 		HotSegments: hot, ColdSegments: cold, FreeSegments: free,
 	}
 }

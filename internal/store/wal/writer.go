@@ -208,7 +208,7 @@ func (l *Log) syncSegment(s *segment) error {
 	if err := s.file.Sync(); err != nil {
 		return err
 	}
-	l.stats.syncTime.Add(int64(time.Since(began)))
+	l.stats.syncTimes.Record(time.Since(began), 1)
 	l.stats.syncs.Add(1)
 	return nil
 }
