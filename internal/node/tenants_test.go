@@ -424,6 +424,7 @@ func TestQuotaLimitsTheSettledMessagesOfAQueue(t *testing.T) {
 			t.Fatal("settled messages count against the quota")
 		}
 		reader.Deliver("$queue/jobs", payload)
+		reader.Ping() // the broker has read the acknowledgement
 	}
 	(&tight{T: t}).waitUntil("the settled messages are freed", func() bool {
 		var queue admin.Queue
