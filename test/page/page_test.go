@@ -196,11 +196,11 @@ func TestOverview(t *testing.T) {
 	p.sees("Disk usage", "Queue orders", "millrace queue purge orders")
 	const whole = `[...document.querySelectorAll('.chart')].every(c =>
 		c.querySelector('.u-over').getBoundingClientRect().bottom + 5 < c.querySelector('.u-wrap').getBoundingClientRect().bottom)`
-	if !p.until(`document.querySelectorAll('canvas').length === 6`) || !evaluate[bool](p, whole) {
+	if !p.until(`document.querySelectorAll('canvas').length === 8`) || !evaluate[bool](p, whole) {
 		t.Error("the zero of a chart, which has no data yet, is cut")
 	}
 	p.presses("6 hours")
-	if !p.until(`location.hash.includes('last=6h') && document.querySelectorAll('canvas').length === 6`) {
+	if !p.until(`location.hash.includes('last=6h') && document.querySelectorAll('canvas').length === 8`) {
 		t.Error("no charts of six hours")
 	}
 }
