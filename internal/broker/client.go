@@ -94,11 +94,8 @@ type rareClientFields struct {
 	// reads it without the lock.
 	rights Rights
 	// sources is sourcesOf(rights), and is read in the same way.
-	sources *access.SourceRights
-	// packed or full is the identity of the client's last login. Both are empty for an anonymous
-	// client. See Client.identity.
-	packed access.PackedIdentity
-	full   *ClientIdentity
+	sources      *access.SourceRights
+	keptIdentity // of the last login
 	// cachedAuthor caches the result of RetainedAuthorCheck.Author. It is nil until first needed,
 	// and a packed identity needs it only while there are purges.
 	cachedAuthor atomic.Pointer[markedAuthor]
@@ -147,26 +144,33 @@ func (c *Client) ensureRare() *rareClientFields {
 	return c.rare
 }
 
-// identity returns the identity of the client's last login, or nil for an anonymous client. It
-// allocates if the identity is packed, so it must not be called for each message.
-func (c *Client) identity() *ClientIdentity {
-	if x := c.readRare(); x.packed != "" {
-		return x.packed.Unpack()
-	}
-	return c.readRare().full
+// keptIdentity holds a ClientIdentity in as little memory as possible. At most one of its fields is
+// set, and neither for an anonymous client.
+type keptIdentity struct {
+	packed access.PackedIdentity
+	full   *ClientIdentity // any identity that expires is kept in full
 }
 
-// setIdentity records the identity of a login, which may be nil. rights are the client's.
-func (x *rareClientFields) setIdentity(who *ClientIdentity, rights Rights) {
-	x.packed, x.full = "", who
-	x.cachedAuthor.Store(nil)
-	if who == nil || sourcesOf(rights) != nil {
-		return
+// keepIdentity returns the form in which to keep who, which may be nil. rights are the client's.
+func keepIdentity(who *ClientIdentity, rights Rights) keptIdentity {
+	if who != nil && sourcesOf(rights) == nil {
+		if packed := who.Pack(rights); packed != "" {
+			return keptIdentity{packed: packed}
+		}
 	}
-	if x.packed = who.Pack(rights); x.packed != "" {
-		x.full = nil
-	}
+	return keptIdentity{full: who}
 }
+
+// unpack returns the identity, or nil. It may allocate, so it must not be called for each message.
+func (k keptIdentity) unpack() *ClientIdentity {
+	if k.packed != "" {
+		return k.packed.Unpack()
+	}
+	return k.full
+}
+
+// identity returns the identity of the client's last login; see keptIdentity.unpack.
+func (c *Client) identity() *ClientIdentity { return c.readRare().unpack() }
 
 // subscription is the element type of the router. The router and the session point to the same
 // object.

@@ -38,8 +38,8 @@ type connectionTracker struct {
 	registeredAt   uint64 // guarded by socketRegistry
 	negotiated     session.Negotiated
 	clientID, user string
-	identity       *ClientIdentity // nil if Connection.newIdentity can rebuild it
-	connect        []byte          // body of the CONNECT that reattaches the connection
+	identity       keptIdentity // empty if Connection.newIdentity can rebuild it
+	connect        []byte       // body of the CONNECT that reattaches the connection
 	hasWill        bool
 	timedOut       bool // the keep alive expired while the connection was parked
 }
@@ -55,7 +55,7 @@ func newTracker(c *Connection, pending *handshake, identity *ClientIdentity) *co
 	k.socket, k.limits = c.conn, &c.b.limits.Load().Session
 	k.KeepAlive, k.negotiated = k.limits.KeepAliveOf(&p), k.limits.Negotiate(&p)
 	if identity != nil && needsIdentity(identity) {
-		k.identity = identity
+		k.identity = keepIdentity(identity, pending.rights)
 	}
 	return k
 }
@@ -336,8 +336,8 @@ func (c *Connection) prepareReattach(k *connectionTracker) (*handshake, error) {
 	c.conn.Unread(input)
 	k.repeats = k.repeats || len(input) > 0
 	pending := &handshake{c: c, packet: new(mqtt.Connect), body: k.connect, hold: connectPaused, reattach: k.NewRequest()}
-	c.rare.peer = k.identity
-	if k.identity == nil {
+	c.rare.peer = k.identity.unpack()
+	if c.rare.peer == nil {
 		c.rare.peer = c.newIdentity(k.clientID, "")
 	}
 	pending.accessVersion = c.b.Access.versions.seen.Load()

@@ -291,7 +291,8 @@ func (h *handshake) completeAttach(w *Worker, client *Client, owned *sessionstor
 	client.setLoopIndex(c.conn.Loop().Index())
 	who := h.finalizeIdentity(w)
 	if who != nil || client.rare != nil {
-		client.ensureRare().setIdentity(who, h.rights)
+		client.ensureRare().keptIdentity = keepIdentity(who, h.rights)
+		client.ensureRare().cachedAuthor.Store(nil)
 	}
 	left.moved = append(left.moved, w.b.Access.applyRights(w, client, h.rights)...)
 	client.setWillAuthor(w, c)

@@ -175,17 +175,17 @@ func (k *connectionTracker) lookAhead() {
 func (k *connectionTracker) review(w *Worker) bool {
 	count := k.b.Access.recheckCount.Load()
 	if count == k.reviewCount {
-		return k.b.Access.checkExpiry(w.turn, k.identity) == nil
+		return k.b.Access.checkExpiry(w.turn, k.identity.full) == nil
 	}
-	rights, err := k.ListenerInfo.review(w.turn, k.socket, k.clientID, k.identity)
+	who := k.identity.unpack()
+	rights, err := k.ListenerInfo.review(w.turn, k.socket, k.clientID, who)
 	if err != nil {
 		return false
 	}
 	previous := k.access
 	k.reviewCount, k.access = count, nil
-	if rights != nil || k.identity != nil {
-		k.access = &rareClientFields{rights: rights, sources: sourcesOf(rights)}
-		k.access.setIdentity(k.identity, rights)
+	if rights != nil || who != nil {
+		k.access = &rareClientFields{rights: rights, sources: sourcesOf(rights), keptIdentity: k.identity}
 	}
 	if previous != nil && k.access != nil {
 		k.access.sources.Inherit(previous.sources)

@@ -91,8 +91,10 @@ func (f *forwardedConnect) Prepare(t *netpoll.Turn, discards bool) ([]byte, prox
 		return nil, nil
 	}
 	client := &forwardedClient{ListenerInfo: c.ListenerInfo, id: f.connect.id(), tracker: f.tracker, hasNewID: f.connect.hasNewID()}
-	if identity := c.rare.peer; identity != nil && needsIdentity(identity) {
-		client.identity = identity
+	if f.tracker != nil {
+		client.identity = f.tracker.identity
+	} else if identity := c.rare.peer; identity != nil && needsIdentity(identity) {
+		client.identity = keepIdentity(identity, f.connect.rights)
 	}
 	return header, client
 }
@@ -141,7 +143,7 @@ func (f *forwardedConnect) TimedOut(t *netpoll.Turn) {
 type forwardedClient struct {
 	*ListenerInfo
 	id       string
-	identity *ClientIdentity    // nil if it can be rebuilt; see needsIdentity
+	identity keptIdentity       // empty if it can be rebuilt; see needsIdentity
 	tracker  *connectionTracker // nil if the connection cannot be reattached
 	hasNewID bool               // see handshake.hasNewID
 }
@@ -152,7 +154,7 @@ func (p *forwardedClient) Listener() string { return p.listener }
 func (p *forwardedClient) Attached(t *netpoll.Turn, socket *netpoll.Conn, isNew bool) {
 	p.b.sockets.add(p.tracker)
 	if isNew && !p.hasNewID {
-		p.b.Presence.Connected(statusWorker{p.b.worker(t)}, socket, p.id, p.identity)
+		p.b.Presence.Connected(statusWorker{p.b.worker(t)}, socket, p.id, p.identity.unpack())
 	}
 }
 
@@ -177,7 +179,7 @@ func (p *forwardedClient) SocketClosed(t *netpoll.Turn, socket *netpoll.Conn, ca
 }
 
 func (p *forwardedClient) Review(t *netpoll.Turn, socket *netpoll.Conn) *mqtt.Error {
-	_, err := p.review(t, socket, p.id, p.identity)
+	_, err := p.review(t, socket, p.id, p.identity.unpack())
 	return asRefusal(err)
 }
 
