@@ -175,7 +175,7 @@ func (l *ClusterLog) dispatch(p *proposal) error {
 		return replog.ErrLeadershipLost
 	case p.hops > 1:
 		return replog.ErrNotLeader
-	case l.peers.forwardProposal(l.leader, l.group, p, follows):
+	case l.peers.forwardProposal(l.leader, l.group, p, follows, l.host.IsPacing()):
 		return nil
 	}
 	return errRetryLater

@@ -165,6 +165,7 @@ const (
 	proposeForwarded // the sender is forwarding another node's proposal
 	proposeOrdered   // the proposer is an OrderedProposer
 	proposeFollows   // earlier proposals from the sender are still in flight
+	proposePaced     // the sender has many independent publishers; see replog.Host.IsPacing
 )
 
 // HandleMessage implements mesh.MessageHandler. It dispatches a message from another node's Peers.
@@ -354,14 +355,14 @@ func (peers *Peers) repeatAnnouncements(node uint64) {
 // forwardProposal sends a proposal to the node that leads its Raft group. The boolean argument must
 // be true if earlier proposals are still in flight. forwardProposal returns false if the link is
 // down or its send queue is full.
-func (peers *Peers) forwardProposal(node, group uint64, p *proposal, follows bool) bool {
+func (peers *Peers) forwardProposal(node, group uint64, p *proposal, follows, isPaced bool) bool {
 	peers.mu.Lock()
 	peers.mu.last++
 	id := peers.mu.last
 	peers.mu.forwarded[id] = pendingProposal{node: node, to: p.to}
 	peers.mu.Unlock()
 	var flags byte
-	for i, set := range [...]bool{p.essential, p.fromRemote(), p.ordered, follows} {
+	for i, set := range [...]bool{p.essential, p.fromRemote(), p.ordered, follows, isPaced} {
 		if set {
 			flags |= proposeEssential << i
 		}
@@ -404,6 +405,9 @@ func (peers *Peers) handleProposal(node uint64, r *peerMessageDecoder) {
 		p := proposal{data: r.Rest, essential: flags&proposeEssential != 0, ordered: flags&proposeOrdered != 0, hops: 1}
 		if flags&proposeForwarded != 0 {
 			p.hops++
+		}
+		if flags&proposePaced != 0 {
+			l.host.NotePacedProposal(a.id)
 		}
 		if f := l.fenceFor(orderingFenceKey{node, p.hops}, flags&proposeFollows != 0); p.ordered {
 			a.fence, p.fence = f, f

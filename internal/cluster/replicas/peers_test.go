@@ -16,7 +16,7 @@ func TestShortProposalDoesNotAllocate(t *testing.T) {
 	x := NewPeers(1, func(uint64, []byte) bool { return true }, nil)
 	p := &proposal{data: make([]byte, 1<<10)}
 	n := testing.AllocsPerRun(1000, func() {
-		x.forwardProposal(2, 9, p, false)
+		x.forwardProposal(2, 9, p, false, false)
 		clear(x.mu.forwarded)
 		remoteProposalReply{x: x, node: 2, id: 1 << 20}.Proposed(replog.Outcome{Index: 1 << 20, Term: 3})
 	})

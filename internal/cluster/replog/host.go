@@ -456,3 +456,11 @@ func (h *Host) Close() {
 	h.queue.close()
 	h.done.Wait()
 }
+
+// IsPacing reports whether the WAL delays syncs, because many independent publishers wait for it.
+// It is safe for concurrent use, and false for a nil Host.
+func (h *Host) IsPacing() bool { return h != nil && h.opt.Log.IsPacing() }
+
+// NotePacedProposal counts a proposal from a node for which IsPacing is true as one more publisher.
+// A leader without publishers of its own then batches too. It is safe for concurrent use.
+func (h *Host) NotePacedProposal(number uint64) { h.opt.Log.NotePublisher(uint32(number)) }

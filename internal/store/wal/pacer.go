@@ -61,6 +61,13 @@ func (p *CommitPacer) NotePublisher(hash uint32) {
 // IsPacing reports whether Options.Pacer currently delays syncs. It is safe for concurrent use.
 func (l *Log) IsPacing() bool { return l.opt.Pacer != nil && l.opt.Pacer.pacing.Load() }
 
+// NotePublisher calls CommitPacer.NotePublisher, if the log has a pacer.
+func (l *Log) NotePublisher(hash uint32) {
+	if l.opt.Pacer != nil {
+		l.opt.Pacer.NotePublisher(hash)
+	}
+}
+
 // takePublishers returns the number of publishers since its previous call.
 func (p *CommitPacer) takePublishers() (n int) {
 	for i := range p.publishers {
