@@ -196,7 +196,7 @@ func (r *Rights) SubscribeShared(group, filter string, qos byte) (whole bool, er
 	if v == nil {
 		return true, nil
 	}
-	if isNew && r.client != nil {
+	if isNew && !v.set.IsDirect(r.rulesClient()) {
 		r.cached.Store(v)
 	}
 	verdict, whole := v.SubscribeShared(group, filter, qos)

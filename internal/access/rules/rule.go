@@ -161,7 +161,11 @@ type ClientMatch struct {
 
 // MatchesAll reports whether there are no conditions, so that every client matches.
 func (m *ClientMatch) MatchesAll() bool {
-	return len(m.Users)+len(m.Tenants)+len(m.Groups)+len(m.Clients)+len(m.Certificates)+len(m.Addresses)+len(m.Listeners)+len(m.Attributes) == 0 && m.Anonymous == Either
+	return m.countValues() == 0 && m.Anonymous == Either
+}
+
+func (m *ClientMatch) countValues() int {
+	return len(m.Users) + len(m.Tenants) + len(m.Groups) + len(m.Clients) + len(m.Certificates) + len(m.Addresses) + len(m.Listeners) + len(m.Attributes)
 }
 
 // Includes reports whether client c matches.

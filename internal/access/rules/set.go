@@ -23,6 +23,7 @@ type Set struct {
 	conditional []int // indexes of all other rules with client conditions
 	// conditionalTrie holds the same rules for PublishDirectly, which checks their conditions.
 	conditionalTrie ruleTrie
+	conditions      int // number of names and addresses in the client conditions of those rules
 	// patternDenials holds the indexes of the denials that have a placeholder.
 	patternDenials []int
 
@@ -75,6 +76,7 @@ func New(list []*Rule, groups map[string][]string) *Set {
 		default:
 			s.conditional = append(s.conditional, i)
 			s.conditionalTrie.add(indexedRule{order: i, rule: r})
+			s.conditions += max(1, r.countValues())
 		}
 	}
 	return s
@@ -295,16 +297,26 @@ func protectedPrefixOf(topic []byte) string {
 	return ProtectedPrefix(string(topic[:min(len(topic), len(connectorQueues))]))
 }
 
-// maxDirectConditions is the number of rules with client conditions up to which PublishDirectly
-// works. It may check each of them for each message, which For does only once.
-const maxDirectConditions = 64
+// PublishDirectly compares the client with the rules' conditions for each message, which For does
+// only once. These limits keep that work small.
+const (
+	maxDirectConditions = 64  // see Set.conditions
+	maxDirectNames      = 16  // the client's groups and the names in its certificate
+	maxDirectIDSize     = 256 // of the client ID and the username together, in bytes
+)
+
+// IsDirect reports whether PublishDirectly can check the client. It cannot if the client has rules
+// of its own, values that For must expand, or much to compare.
+func (s *Set) IsDirect(c *Client) bool {
+	isSmall := s.conditions <= maxDirectConditions && len(c.Groups)+len(c.Names) <= maxDirectNames && len(c.User)+len(c.ID) <= maxDirectIDSize
+	return isSmall && len(c.Rules)+len(c.Attributes) == 0 && isOneLevel(c.User) && isOneLevel(c.ID) &&
+		s.groups[c.User] == nil && s.byUser[c.User] == nil && s.userTries == nil
+}
 
 // PublishDirectly returns the same verdict as s.For(c).Publish, but does not allocate or keep c.
-// A client thus needs no state. ok is false if the client has rules of its own, or values that For
-// must expand; the caller must then use For.
+// A client thus needs no state. ok is the result of IsDirect; without it, the caller must use For.
 func (s *Set) PublishDirectly(c *Client, topic []byte, qos byte, retain bool) (v Verdict, ok bool) {
-	isPlain := len(c.Rules)+len(c.Attributes) == 0 && isOneLevel(c.User) && isOneLevel(c.ID)
-	if !isPlain || len(s.conditional) > maxDirectConditions || s.groups[c.User] != nil || s.byUser[c.User] != nil || s.userTries != nil {
+	if !s.IsDirect(c) {
 		return v, false
 	}
 	q := &accessRequest{client: c, action: Publish, qos: qos, retain: retain, protected: protectedPrefixOf(topic)}
