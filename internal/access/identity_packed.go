@@ -18,10 +18,12 @@ import (
 //
 //	u8      authorIsPacked, authorHasPassword and authorIsSuperuser
 //	fields  username, client ID, listener, tenant, and an IP address of 0, 4 or 16 bytes
-//	lists   groups, and the names in the certificate
+//	uvarint number of names in the certificate, and a field for each
+//	fields  groups, up to the end
 //
-// A field is a uvarint length and its bytes. A list is a uvarint count and its fields. The author
-// of a client with attributes or its own rules is a JSON object instead; see retainedAuthor.
+// A field is a uvarint length and its bytes. The author of a client with attributes or its own
+// rules is a JSON object instead; see retainedAuthor. A message omits the groups of a user from the
+// password file, because its check looks them up.
 //
 // The author is followed by loginSize bytes that are never stored.
 type PackedIdentity string
@@ -35,13 +37,15 @@ const (
 	authorBitsEnd
 )
 
-// Offsets of the values that follow the author. The port takes two bytes.
+// Offsets of the values that follow the author. The port takes two bytes, and the size of the
+// groups that a message omits takes four.
 const (
 	loginMethodAt = iota
 	loginVersionAt
 	loginFlagsAt
 	loginPortAt
-	loginSize = loginPortAt + 2
+	loginOmittedAt = loginPortAt + 2
+	loginSize      = loginOmittedAt + 4
 )
 
 // Bits at loginFlagsAt.
@@ -74,18 +78,25 @@ func (i *ClientIdentity) appendPacked(dst []byte) []byte {
 	field(string(i.Tenant))
 	address := fairshare.AddressOf(i.Remote)
 	dst, _ = address.AppendBinary(append(dst, byte(address.BitLen()/8))) // it never fails
-	for _, list := range [...][]string{i.Groups, i.certificateNames()} {
-		dst = binary.AppendUvarint(dst, uint64(len(list)))
-		for _, text := range list {
-			field(text)
-		}
+	names := i.certificateNames()
+	dst = binary.AppendUvarint(dst, uint64(len(names)))
+	for _, name := range names {
+		field(name)
+	}
+	omitted, groupsAt := 0, len(dst)
+	for _, group := range i.Groups {
+		field(group)
+	}
+	if hasPassword {
+		omitted = len(dst) - groupsAt
 	}
 	flags := bitIf(i.Superuser, loginIsSuperuser) | bitIf(i.Forwarded, loginIsForwarded) | bitIf(i.HasAllTenants, loginHasAllTenants)
 	var port uint16
 	if tcp, ok := i.Remote.(*net.TCPAddr); ok {
 		port = uint16(tcp.Port)
 	}
-	return binary.BigEndian.AppendUint16(append(dst, byte(i.Method), byte(i.Version), flags), port)
+	dst = binary.BigEndian.AppendUint16(append(dst, byte(i.Method), byte(i.Version), flags), port)
+	return binary.BigEndian.AppendUint32(dst, uint32(omitted))
 }
 
 // Pack returns the packed form of an identity, or "" if Unpack could not restore all of it. That
@@ -107,7 +118,7 @@ func (i *ClientIdentity) Pack(rights any) PackedIdentity {
 
 // Unpack returns a new identity that equals the packed one. p must not be empty.
 func (p PackedIdentity) Unpack() *ClientIdentity {
-	c, _ := unpackAuthor(p.Author(), nil)
+	c, _ := unpackAuthor(p.withGroups(), nil)
 	login := p[len(p)-loginSize:]
 	flags := login[loginFlagsAt]
 	i := &ClientIdentity{
@@ -116,13 +127,19 @@ func (p PackedIdentity) Unpack() *ClientIdentity {
 		Superuser: flags&loginIsSuperuser != 0, Forwarded: flags&loginIsForwarded != 0, HasAllTenants: flags&loginHasAllTenants != 0,
 	}
 	if c.Address.IsValid() {
-		i.Remote = net.TCPAddrFromAddrPort(netip.AddrPortFrom(c.Address, binary.BigEndian.Uint16([]byte(login[loginPortAt:]))))
+		i.Remote = net.TCPAddrFromAddrPort(netip.AddrPortFrom(c.Address, binary.BigEndian.Uint16([]byte(login[loginPortAt:loginOmittedAt]))))
 	}
 	return i
 }
 
 // Author returns the same as ClientIdentity.Author, without allocating. p must not be empty.
-func (p PackedIdentity) Author() string { return string(p[:len(p)-loginSize]) }
+func (p PackedIdentity) Author() string {
+	end := len(p) - loginSize
+	return string(p[:end-int(binary.BigEndian.Uint32([]byte(p[end+loginOmittedAt:])))])
+}
+
+// withGroups returns the author with all groups.
+func (p PackedIdentity) withGroups() string { return string(p[:len(p)-loginSize]) }
 
 // User returns the username. p must not be empty.
 func (p PackedIdentity) User() string {
@@ -152,20 +169,20 @@ func unpackAuthor(author string, space []string) (c rules.Client, ok bool) {
 	c.User, c.ID, c.Listener, c.Tenant = r.field(), r.field(), r.field(), r.field()
 	var address [16]byte
 	c.Address, _ = netip.AddrFromSlice(address[:copy(address[:], r.field())]) // none for 0 bytes
-	var ends [2]int
-	for k := range ends {
-		for n := r.number(); n > 0 && !r.failed; n-- {
-			space = append(space, r.field())
-		}
-		ends[k] = len(space)
+	for n := r.number(); n > 0 && !r.failed; n-- {
+		space = append(space, r.field())
 	}
-	if ends[0] > 0 {
-		c.Groups = space[:ends[0]:ends[0]]
+	names := len(space)
+	for r.rest != "" {
+		space = append(space, r.field())
 	}
-	if ends[1] > ends[0] {
-		c.Names = space[ends[0]:]
+	if names > 0 {
+		c.Names = space[:names:names]
 	}
-	return c, !r.failed && r.rest == ""
+	if len(space) > names {
+		c.Groups = space[names:]
+	}
+	return c, !r.failed
 }
 
 // fieldReader is like wire.Decoder for a string, so that its results need no copy.

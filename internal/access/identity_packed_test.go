@@ -133,3 +133,15 @@ func TestCostlyRuleSelectionIsCached(t *testing.T) {
 		}
 	}
 }
+
+func TestOnlyRightsStoreTheGroupsOfAPasswordUser(t *testing.T) {
+	_, node := openFleet(t, 1)
+	who := deviceIdentity("d0")
+	who.Groups = []string{"devices"}
+	if author := who.Author(false); author != deviceIdentity("d0").Author(false) {
+		t.Errorf("each message stores the groups: %q", author)
+	}
+	if stored := (&StoredRights{rules: node, encoded: node.For(who).Encode()}); !stored.Receive([]byte("data/d0")) {
+		t.Error("a stored session has lost its groups")
+	}
+}

@@ -101,7 +101,7 @@ func (r *Rights) rulesClient() *rules.Client {
 	if r.client != nil {
 		return r.client
 	}
-	c, _ := unpackAuthor(r.packed.Author(), nil)
+	c, _ := unpackAuthor(r.packed.withGroups(), nil)
 	return &c
 }
 
@@ -172,7 +172,7 @@ func (r *cachedClientRules) verdictError(v rules.Verdict) error {
 // Publish returns an error unless the client may publish the message.
 func (r *Rights) Publish(topic []byte, qos byte, retain bool) error {
 	if set := r.rules.current.Load(); set != nil && r.client == nil && r.cached.Load() == nil {
-		c, _ := unpackAuthor(r.packed.Author(), make([]string, 0, listSpace))
+		c, _ := unpackAuthor(r.packed.withGroups(), make([]string, 0, listSpace))
 		if v, ok := set.PublishDirectly(&c, topic, qos, retain); ok {
 			return (&cachedClientRules{set: set}).verdictError(v)
 		}

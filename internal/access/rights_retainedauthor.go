@@ -59,8 +59,7 @@ func (i *ClientIdentity) Author(will bool) string {
 		return ""
 	}
 	if i.hasPackedAuthor() && (!will || i.Chains == nil) {
-		packed := i.appendPacked(make([]byte, 0, packedSize))
-		return string(packed[:len(packed)-loginSize])
+		return PackedIdentity(i.appendPacked(make([]byte, 0, packedSize))).Author()
 	}
 	c := i.RulesClient()
 	a := retainedAuthor{ID: c.ID, User: c.User, Tenant: i.Tenant, Groups: c.Groups, Names: c.Names, Address: c.Address, Listener: c.Listener, Attributes: c.Attributes, Rules: c.Rules}

@@ -13,7 +13,7 @@ import (
 // Encode returns the properties of the client that ACL rules depend on, for RestoreRights.
 func (r *Rights) Encode() string {
 	if r.client == nil {
-		return r.packed.Author()
+		return r.packed.withGroups()
 	}
 	return newStoredClient(r.client).encode()
 }
