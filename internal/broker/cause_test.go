@@ -2,6 +2,7 @@ package broker
 
 import (
 	"bytes"
+	"context"
 	"fmt"
 	"log/slog"
 	"strings"
@@ -128,5 +129,19 @@ func TestDropsAreLogged(t *testing.T) {
 	}
 	if n := r.drops.Count(drop.SessionQueueFull); n != 49 {
 		t.Errorf("%d dropped, want 49", n)
+	}
+}
+
+type acceptEverybody struct{}
+
+func (acceptEverybody) Connect(context.Context, *ClientIdentity, []byte) (Rights, error) {
+	return nil, nil
+}
+
+func TestDisconnectLogNamesTheUser(t *testing.T) {
+	r, log := logged(t, func(o *Options) { o.Access = acceptEverybody{} })
+	r.dial(t, mqtt.V5, "x", func(c *mqtt.Connect) { c.HasUsername, c.Username = true, []byte("anna") }).c.Close()
+	if line := log.await(t, "msg=disconnected", "client=x"); strings.Count(line, "user=anna") != 1 {
+		t.Errorf("the line must name the user once: %s", line)
 	}
 }

@@ -95,7 +95,11 @@ func (c *Connection) detachClient(w *Worker, interrupted bool) {
 		w.traceEvent(c, insight.TraceEvent{What: "disconnected", Client: client.id(), Detail: c.end.String()})
 	}
 	if c.debugEnabled() {
-		c.Log(slog.LevelDebug, "disconnected", "client", client.id(), "cause", c.end.String())
+		attrs := []any{"client", client.id(), "cause", c.end.String()}
+		if who != nil && who.User != "" && c.user() == "" { // the connection has no client any more
+			attrs = append(attrs, "user", who.User)
+		}
+		c.Log(slog.LevelDebug, "disconnected", attrs...)
 	}
 	if moves := interrupted && c.tracking != untracked && c.end == session.ShuttingDown; !moves {
 		w.b.Events.announceDisconnect(w, c, client, who, number)
