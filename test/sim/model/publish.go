@@ -337,7 +337,7 @@ func (b *Broker) checkOrder(s *session, r *receipt) {
 		return
 	}
 	// The first copy was sent at QoS 0, which a disconnect loses. This copy comes from the resend.
-	if m.wasResent() && r.QoS > 0 && slices.ContainsFunc(r.live, func(sub Subscription) bool {
+	if m.wasResent() && slices.ContainsFunc(r.live, func(sub Subscription) bool {
 		return s.subscriptions[sub.Filter].may(m.begin, m.lastSent, func(sub Subscription) bool { return sub.QoS == 0 })
 	}) {
 		return
