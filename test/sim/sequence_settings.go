@@ -74,7 +74,7 @@ func (r *sequenceRun) setUpSettings() {
 	if !r.StartsBare {
 		first, r.versions = seededSettings, []settingsVersion{{1, seededSettings}}
 	}
-	r.model.AnswerSettings(r.model.ApplySettings(first), first, model.Accepted, true)
+	r.model.AnswerSettings(r.model.ApplySettings(first, true), first, model.Accepted)
 	for _, m := range r.nodes {
 		r.model.CheckFile(m.Name, model.NodeFile{Settings: first}, first)
 	}
@@ -100,7 +100,7 @@ func (r *sequenceRun) changeSettings(s Step) {
 func (r *sequenceRun) requestSettings(s Step, change map[string]any) {
 	change["confirm"], change["confirm_risks"] = s.IsConfirmed, true
 	r.mu.Lock()
-	op := r.model.ApplySettings(s.Settings)
+	op := r.model.ApplySettings(s.Settings, s.IsConfirmed)
 	r.mu.Unlock()
 	outcome, body := r.request(s.Node, http.MethodPost, "config", change)
 	r.mu.Lock()
@@ -109,7 +109,7 @@ func (r *sequenceRun) requestSettings(s Step, change map[string]any) {
 	if outcome == model.Accepted && json.Unmarshal(body, &result) == nil {
 		r.versions = append(r.versions, settingsVersion{result.Version, s.Settings})
 	}
-	r.model.AnswerSettings(op, s.Settings, outcome, s.IsConfirmed)
+	r.model.AnswerSettings(op, s.Settings, outcome)
 }
 
 // editFile changes a machine's file, and reloads its node. The file stays for later starts.

@@ -265,6 +265,8 @@ func (b *Broker) checkCopies(s *session, r *receipt) {
 	for _, other := range append(s.receiptsOf(r.message), r) {
 		// A group can repeat a delivery at QoS 1, also to a member that has raised its QoS since.
 		mayRecur := b.mayHaveReturned(other) || b.mayBeUnclaimed(other) || other.QoS == 1 && len(other.shared) > 0 && b.mayRepeat(r.message, 1)
+		// A client that has discarded its packet identifiers cannot recognize a retransmission.
+		mayRecur = mayRecur || r.Dup && other.at < s.bypassedAt
 		if other.Dup && other.QoS == 1 || other.ID != r.ID && !s.sawV311 || other != r && mayRecur {
 			continue
 		}

@@ -36,7 +36,10 @@ type session struct {
 	received []*receipt
 	// sawV311 is set once an MQTT 3.1.1 connection, which shows no subscription identifiers, has
 	// used the session.
-	sawV311       bool
+	sawV311 bool
+	// bypassedAt is when the client last began another session while this one may have remained.
+	// The client has then discarded its packet identifiers ([MQTT-3.2.2-5]).
+	bypassedAt    time.Duration
 	subscriptions map[string]*register[Subscription]
 }
 
@@ -138,7 +141,8 @@ func (b *Broker) Connected(c *Connection, present, retried bool) (resumed bool) 
 	for _, s := range previous {
 		s.ended = s != c.session
 		if s.ended && mayBypass {
-			s.deletions = append(s.deletions, &Operation{begin: c.begin, end: b.now()})
+			s.bypassedAt = b.now()
+			s.deletions = append(s.deletions, &Operation{begin: c.begin, end: s.bypassedAt})
 			c.client.sessions = append(c.client.sessions, s)
 		}
 	}

@@ -14,22 +14,31 @@ type Settings struct {
 
 type clusterSettings struct {
 	register[Settings]
-	entries []*Operation // the publishes to the ledger
+	entries   []*Operation // the publishes to the ledger
+	confirmed []*Operation // the changes whose losses the operator has confirmed
 	// files holds the Label of each node's file when that was last in effect.
 	files map[string]int
 }
 
 // ApplySettings begins a change or a rollback of the cluster settings. Nothing else changes them,
 // whatever the nodes' files contain. Its result is passed to AnswerSettings.
-func (b *Broker) ApplySettings(s Settings) *Operation {
+func (b *Broker) ApplySettings(s Settings, isConfirmed bool) *Operation {
 	op := b.start(nil)
+	if isConfirmed {
+		b.settings.confirmed = append(b.settings.confirmed, op)
+	}
 	b.settings.set(op, s)
 	return op
 }
 
-// AnswerSettings records the response to a change. It is certain even during a fault.
-func (b *Broker) AnswerSettings(op *Operation, s Settings, outcome Outcome, isConfirmed bool) {
-	if n := b.countKept(op.begin); outcome == Accepted && !isConfirmed && s.MaxDepth > 0 && n > s.MaxDepth {
+// AnswerSettings records the response to a change. It is certain even during a fault. A change
+// needs no confirmation if a confirmed one may already have set the same limit.
+func (b *Broker) AnswerSettings(op *Operation, s Settings, outcome Outcome) {
+	isConfirmed := slices.Contains(b.settings.confirmed, op)
+	mayBeInEffect := slices.ContainsFunc(b.settings.writes, func(w write[Settings]) bool {
+		return w.Operation != op && w.value.MaxDepth == s.MaxDepth && w.mayFollow(op.begin) && slices.Contains(b.settings.confirmed, w.Operation)
+	})
+	if n := b.countKept(op.begin); outcome == Accepted && !isConfirmed && !mayBeInEffect && s.MaxDepth > 0 && n > s.MaxDepth {
 		b.violate(RuleLost, "a max_depth of %d was applied to %d messages without a confirmation", s.MaxDepth, n)
 	}
 	op.outcome, op.answered = outcome, true
