@@ -503,7 +503,7 @@ func (d *shardDelivery) Done(generation uint64, err error) (again bool) {
 	if d.requeued.Swap(true) {
 		return d.arrival.Done(generation, nil)
 	}
-	d.b.peers.Requeue(d.to.Index(), d.m, d.origin.Copy(), d.arrival)
+	d.b.peers.Requeue(d.to.Index(), RequeuedMessage{Message: d.m, Origin: d.origin.Copy(), Waiter: d.arrival})
 	return false
 }
 

@@ -60,9 +60,8 @@ type Peers interface {
 	// node delivered to them has had its outcome reported. It is called after Closing.
 	Closed(shards uint64)
 	// Requeue sends a message to a shard's next owner, ahead of later messages. It is used for a
-	// message that may not have been stored because this node stopped leading the shard. The waiter
-	// s, if not nil, is notified when the message has arrived.
-	Requeue(shard int, m *message.Message, place sessionstore.OutboxOrigin, s sessionstore.CommitWaiter)
+	// message that may not have been stored because this node stopped leading the shard.
+	Requeue(shard int, m RequeuedMessage)
 	// Disconnected has the peers delete their copies of a connection's will message. number is the
 	// result of WorkerPeers.Connected.
 	Disconnected(clientID string, number uint64)
@@ -553,6 +552,16 @@ func (p *Publication) DurableOnly() bool { return p.durableOnly }
 
 // Origin returns the message's outbox position, or nil if it is not from an outbox.
 func (p *Publication) Origin() *sessionstore.OutboxOrigin { return p.origin }
+
+// RequeuedMessage is the argument of Peers.Requeue.
+type RequeuedMessage struct {
+	Message *message.Message          // the callee takes its own reference
+	Origin  sessionstore.OutboxOrigin // the zero value unless the message is from an outbox
+	Waiter  sessionstore.CommitWaiter // if not nil, gets one call of Done, without a call of Expect
+	// Sequence and Ticket are set if the publisher resends the message after a failure.
+	Sequence *PublishSequence
+	Ticket   session.AckTicket
+}
 
 // DeliverHeld delivers a message that was held while a shard had no owner to the sessions of that
 // shard. It is called before this node starts serving the shard. The callback is always called,

@@ -37,6 +37,7 @@ type Publication struct {
 	filters []string // scratch buffer for listMatchedFilters
 
 	backlogBuffer []*queues.Queue // memory for publicationState.backlogs
+	writes        []*shardWrite   // the results of writeTo; empty outside of route
 
 	// Method values, bound once to avoid allocations.
 	deliver, merge, hasRoom, isOnline, isEligible, isDurable func(*subscription) bool

@@ -1,8 +1,11 @@
 package broker
 
 import (
+	"errors"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
+	"sync/atomic"
 )
 
 // In a cluster, a persistent session receives the QoS 1 and QoS 2 messages of one connection in
@@ -72,4 +75,48 @@ func (p *Publication) keepOrder() {
 		to.Expect()
 		to.Done(0, sessionstore.ErrLost)
 	}
+}
+
+// shardWrite is the sessionstore.CommitWaiter for writing a client's message to a replicated shard
+// that this node serves. If the node loses the shard, the message is requeued for the next owner,
+// like one that a peer has returned, and the publisher stays connected.
+type shardWrite struct {
+	ack      *pendingAck
+	to       *sessionstore.Shard
+	m        *message.Message // has one reference for each outstanding call of Done
+	ticket   session.AckTicket
+	requeued atomic.Bool // once is enough, because the next owner delivers to the whole shard
+}
+
+// writeTo returns the message's shardWrite for s. The publication must wait for the disk.
+func (p *Publication) writeTo(s *sessionstore.Shard) *shardWrite {
+	p.waiter()
+	for _, x := range p.writes {
+		if x.to == s && x.ack == p.pending {
+			return x
+		}
+	}
+	x := &shardWrite{ack: p.pending, to: s, m: p.m.Keep(), ticket: p.ticket}
+	x.m.Release() // p.m holds a reference until the message has been routed
+	p.writes = append(p.writes, x)
+	return x
+}
+
+// Expect implements sessionstore.CommitWaiter.
+func (x *shardWrite) Expect() {
+	x.m.Keep()
+	x.ack.Expect()
+}
+
+// Done implements sessionstore.CommitWaiter.
+func (x *shardWrite) Done(generation uint64, err error) (again bool) {
+	defer x.m.Release()
+	if !errors.Is(err, sessionstore.ErrLost) {
+		return x.ack.Done(generation, err)
+	}
+	if x.requeued.Swap(true) {
+		return x.ack.Done(generation, nil)
+	}
+	x.ack.b.peers.Requeue(x.to.Index(), RequeuedMessage{Message: x.m, Waiter: x.ack, Sequence: x.ack.sequence, Ticket: x.ticket})
+	return false
 }

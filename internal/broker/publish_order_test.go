@@ -11,14 +11,48 @@ import (
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// A message that was lost with a shard is not overtaken by the next message of its connection, even
-// if the shard is served again before the connection closes.
+// addViewers subscribes enough clients to "a" that its messages become broadcasts. The outcome of a
+// broadcast is unknown if a shard is lost.
+func addViewers(t *testing.T, h *sessionOwner) {
+	for i := range defaultBroadcastFrom {
+		h.dial(t, mqtt.V5, fmt.Sprint("viewer", i), nil).subscribe("a", 0)
+	}
+}
+
+// A message that may have been lost with a shard goes to the shard's next owner, ahead of the next
+// message. The publisher stays connected, and gets both acknowledgements.
+func TestLostWriteGoesToNextOwner(t *testing.T) {
+	h := newOwner(t)
+	h.dial(t, mqtt.V5, "camera", keep).subscribe("a", 1)
+	watcher, pub := h.dial(t, mqtt.V5, "watcher", nil), h.dial(t, mqtt.V5, "pub", nil)
+	watcher.subscribe("a", 0)
+	h.logs[sessionstore.ShardOf("camera")].set(lost)
+	m := mqtt.Publish{Topic: []byte("a"), QoS: 1, PacketID: 1, Payload: []byte("1")}
+	pub.write(m.Append(nil, pub.v))
+	watcher.next()
+	h.open(h.shut("camera"))
+	ack := mqtt.NewPuback(0, 0)
+	if pub.read(mqtt.PUBACK, ack.Decode); ack.Code.IsError() {
+		t.Errorf("PUBACK with %v", ack.Code)
+	}
+	pub.publish(mqtt.Publish{Topic: []byte("a"), QoS: 1, PacketID: 2, Payload: []byte("2")})
+	sub := h.resume("camera")
+	for _, want := range []string{"1", "2"} {
+		if m := sub.next(); string(m.Payload) != want {
+			t.Errorf("got %s, want %s", m.Payload, want)
+		}
+	}
+}
+
+// A broadcast that was lost with a shard is not overtaken by the next message of its connection,
+// even if the shard is served again before the connection closes.
 func TestLostMessageIsNotOvertaken(t *testing.T) {
 	for _, qos := range []byte{1, 2} {
 		t.Run(fmt.Sprint("QoS ", qos), func(t *testing.T) {
 			h := newOwner(t)
 			h.dial(t, mqtt.V5, "camera", keep).subscribe("a", 1)
 			h.dial(t, mqtt.V5, "lamp", keep).subscribe("a", 1)
+			addViewers(t, h)
 			watcher, pub := h.dial(t, mqtt.V5, "watcher", nil), h.dial(t, mqtt.V5, "pub", nil)
 			watcher.subscribe("a", 0)
 			send := func(p *peer, n uint16) {
@@ -53,9 +87,7 @@ func TestLostMessageIsNotOvertaken(t *testing.T) {
 func TestHeldMessageIsDeliveredSynchronously(t *testing.T) {
 	h := newOwner(t)
 	h.dial(t, mqtt.V5, "camera", keep).subscribe("a", 1)
-	for i := range defaultBroadcastFrom {
-		h.dial(t, mqtt.V5, fmt.Sprint("viewer", i), nil).subscribe("a", 0)
-	}
+	addViewers(t, h)
 	busy, stored := make(chan struct{}), make(chan error, 1)
 	defer close(busy)
 	h.link("camera").do(func(*netpoll.Turn) { <-busy })

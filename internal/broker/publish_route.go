@@ -341,8 +341,10 @@ func (p *Publication) routeSets() int {
 	return n
 }
 
-// end releases the publication's reference to its shared blob, if any.
+// end releases the publication's references to its shard writes and its shared blob, if any.
 func (p *Publication) end() {
+	clear(p.writes)
+	p.writes = p.writes[:0]
 	p.blob.Release()
 	p.blob = nil
 }
@@ -383,7 +385,7 @@ func (p *Publication) deliverLocked(c *Client, s *subscription, same *encodedPub
 			delivery := kept.beginDelivery(w)
 			delivery.origin, delivery.blob = p.origin, p.blob
 			if p.origin == nil {
-				delivery.waiter = p.waiterIn(kept.shard)
+				delivery.waiter = p.waiterIn(kept.shard, s)
 			}
 		}
 		w.MarkDirty()

@@ -172,7 +172,8 @@ func (p *downPeers) Opened(_ context.Context, shard int, _ uint64) {
 	p.b.Shards.SetServing(1<<shard, true)
 }
 
-func (p *downPeers) Requeue(shard int, m *message.Message, place sessionstore.OutboxOrigin, s sessionstore.CommitWaiter) {
+func (p *downPeers) Requeue(shard int, r RequeuedMessage) {
+	m, place, s := r.Message, r.Origin, r.Waiter
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.back == nil {
@@ -370,11 +371,12 @@ func TestShardsDoNotWaitForEachOther(t *testing.T) {
 	h.resume("lamp")
 }
 
-// A publish is neither acknowledged nor rejected if a subscriber's shard is lost before the write
+// A broadcast is neither acknowledged nor rejected if a subscriber's shard is lost before the write
 // completes.
 func TestOutcomeIsUnknownWhenShardIsLost(t *testing.T) {
 	h := newOwner(t)
 	h.dial(t, mqtt.V5, "camera", keep).subscribe("a", 1)
+	addViewers(t, h)
 	pub := h.dial(t, mqtt.V5, "pub", nil)
 	h.logs[sessionstore.ShardOf("camera")].set(lost)
 	m := mqtt.Publish{Topic: []byte("a"), QoS: 1, PacketID: 1}

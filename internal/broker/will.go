@@ -162,13 +162,15 @@ func (absentWaiter) Expect() {}
 // Done implements sessionstore.CommitWaiter.
 func (absentWaiter) Done(uint64, error) (again bool) { return false }
 
-// waiterIn returns the waiter for the message's commit in shard s, or nil.
-func (p *Publication) waiterIn(s *sessionstore.Shard) sessionstore.CommitWaiter {
+// waiterIn returns the waiter for the commit of a delivery to sub in shard s, or nil.
+func (p *Publication) waiterIn(s *sessionstore.Shard, sub *subscription) sessionstore.CommitWaiter {
 	switch {
 	case p.routing != nil:
 		return p.routing.waiter(s)
 	case p.sender == senderGone && !p.waits:
 		return absentWaiter{}
+	case p.waits && s.Shared() && !sub.Shared() && p != p.w.broadcast.p && p.publisher() != nil:
+		return p.writeTo(s)
 	}
 	return p.waiter()
 }

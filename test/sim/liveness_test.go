@@ -9,6 +9,7 @@ import (
 
 	"github.com/millrace-mq/millrace/test/sim/model"
 	"github.com/millrace-mq/millrace/test/wire"
+	"github.com/millrace-mq/millrace/tools/simbuild"
 )
 
 func TestHealthyClientsDoNotWait(t *testing.T) {
@@ -135,4 +136,11 @@ func TestKickTakesEffectWhileOwnerStops(t *testing.T) {
 		}
 		r.devices.Wait()
 	})
+}
+
+// A node with a slow disk gives up a subscriber's shard, while it writes a message to that shard
+// for a publisher whose socket is on a healthy node.
+func TestLostShardWriteDisconnectsNoPublisher(t *testing.T) {
+	t.Parallel()
+	checkCase(t, simbuild.Case{Seed: 120000357})
 }

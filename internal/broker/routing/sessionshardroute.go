@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/broker"
-	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 )
 
@@ -268,8 +267,10 @@ func (n *PeerNodes) Closed(shards uint64) {
 }
 
 // Requeue implements broker.Peers.
-func (n *PeerNodes) Requeue(shard int, m *message.Message, place sessionstore.OutboxOrigin, to sessionstore.CommitWaiter) {
-	n.shards[shard].requeue(outgoingMessage{m: m.Keep(), origin: place, to: to, lastAttempt: true})
+func (n *PeerNodes) Requeue(shard int, r broker.RequeuedMessage) {
+	n.shards[shard].requeue(outgoingMessage{
+		m: r.Message.Keep(), origin: r.Origin, to: r.Waiter, from: r.Sequence, ticket: r.Ticket, lastAttempt: r.Sequence == nil,
+	})
 }
 
 // handleShardsLeft records that o no longer owns the shards in the bit mask.
