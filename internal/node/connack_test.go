@@ -8,7 +8,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/node/storage"
-	"github.com/millrace-mq/millrace/internal/platform/vfs/memdisk"
+	"github.com/millrace-mq/millrace/test/faultydisk"
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
@@ -22,7 +22,7 @@ func TestSessionChangeIsSyncedBeforeAcknowledgement(t *testing.T) {
 		"UNSUBACK": wire.Unsubscribe(wire.V5, 9, []string{"a"}),
 	} {
 		t.Run(name, func(t *testing.T) {
-			log := memdisk.NewFaulty(1)
+			log := faultydisk.New(1)
 			n, err := startOn(t, storage.Disk{Log: log, State: pebblefs.NewMem()})
 			if err != nil {
 				t.Fatal(err)

@@ -21,6 +21,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/store/wal"
 	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
+	"github.com/millrace-mq/millrace/test/faultydisk"
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
@@ -45,7 +46,7 @@ func (t *tight) stop() {
 // A failed sync stops the node. Messages that were waiting for the sync are not acknowledged, and
 // acknowledged messages survive.
 func TestFailedSyncStopsTheNode(t *testing.T) {
-	log, state := memdisk.NewFaulty(1), pebblefs.NewMem()
+	log, state := faultydisk.New(1), pebblefs.NewMem()
 	n, err := startOn(t, storage.Disk{Log: log, State: state})
 	if err != nil {
 		t.Fatal(err)
@@ -74,7 +75,7 @@ func TestFailedSyncStopsTheNode(t *testing.T) {
 // On a full disk, publishes are rejected and consumers keep working. The node recovers by itself
 // when space becomes available.
 func TestFullDisk(t *testing.T) {
-	log := memdisk.NewFaulty(1)
+	log := faultydisk.New(1)
 	n, err := startOn(t, storage.Disk{Log: log, State: pebblefs.NewMem(), Segment: 512 << 10})
 	if err != nil {
 		t.Fatal(err)
@@ -105,7 +106,7 @@ func TestFullDisk(t *testing.T) {
 // A flipped bit before the tail of the log prevents the node from starting. The error names the
 // file and the offset.
 func TestLogCorruptionErrorNamesFileAndOffset(t *testing.T) {
-	log, state := memdisk.NewFaulty(1), pebblefs.NewMem()
+	log, state := faultydisk.New(1), pebblefs.NewMem()
 	n, err := startOn(t, storage.Disk{Log: log, State: state})
 	if err != nil {
 		t.Fatal(err)
@@ -144,7 +145,7 @@ func TestLogCorruptionErrorNamesFileAndOffset(t *testing.T) {
 // messages are cleared, queues are deleted, and the node starts. Subscriptions cannot use up the
 // reserve.
 func TestFullDiskAllowsOperationsThatFreeSpace(t *testing.T) {
-	log, state := memdisk.NewFaulty(1), pebblefs.NewMem()
+	log, state := faultydisk.New(1), pebblefs.NewMem()
 	d := storage.Disk{Log: log, State: state, Segment: 512 << 10}
 	n, err := startOn(t, d)
 	if err != nil {
@@ -206,7 +207,7 @@ func TestFullDiskAllowsOperationsThatFreeSpace(t *testing.T) {
 // A burst of publishes just as the disk fills up does not block other clients. Messages that cannot
 // be stored are rejected, and other clients can still free space.
 func TestBurstOntoAFullDisk(t *testing.T) {
-	log := memdisk.NewFaulty(1)
+	log := faultydisk.New(1)
 	n, err := startOn(t, storage.Disk{Log: log, State: pebblefs.NewMem(), Segment: 4 << 20})
 	if err != nil {
 		t.Fatal(err)

@@ -9,8 +9,8 @@ import (
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/node/storage"
-	"github.com/millrace-mq/millrace/internal/platform/vfs/memdisk"
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
+	"github.com/millrace-mq/millrace/test/faultydisk"
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
@@ -25,7 +25,7 @@ func replaceRetained(c *wire.Conn, messages int) {
 
 // With default settings, a small disk accepts more writes than it could hold at once.
 func TestDefaultsFitSmallDisk(t *testing.T) {
-	disk := memdisk.NewFaulty(1)
+	disk := faultydisk.New(1)
 	disk.SetCapacity(128 << 20)
 	n := start(t, "/data", nil, OnDisk(storage.Disk{Log: disk, State: pebblefs.NewMem(), Ballast: 16 << 20}))
 	if got := n.store.MinFree(); got != 16<<20 {
@@ -36,7 +36,7 @@ func TestDefaultsFitSmallDisk(t *testing.T) {
 
 // Replaced retained messages leave the log and the tables soon after a burst.
 func TestReplacedRetainedMessagesAreReclaimed(t *testing.T) {
-	disk, state := memdisk.NewFaulty(1), pebblefs.NewMem()
+	disk, state := faultydisk.New(1), pebblefs.NewMem()
 	disk.SetCapacity(256 << 20) // makes flushes frequent
 	n := start(t, "/data", func(c *config.Config) { c.History.Enabled = false }, OnDisk(storage.Disk{Log: disk, State: state}))
 	replaceRetained(join(t, n, "p", false), 200)

@@ -12,7 +12,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/node/storage"
-	"github.com/millrace-mq/millrace/internal/platform/vfs/memdisk"
+	"github.com/millrace-mq/millrace/test/faultydisk"
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
@@ -125,7 +125,7 @@ func TestRetainedQoS0IsCoalesced(t *testing.T) {
 // With storage.sync_interval, acknowledgements cause no syncs. After a power loss the node starts
 // with everything that was synced, although its session tables were written in the meantime.
 func TestSyncInterval(t *testing.T) {
-	log, state := memdisk.NewFaulty(1), pebblefs.NewCrashableMem()
+	log, state := faultydisk.New(1), pebblefs.NewCrashableMem()
 	settings := func(c *config.Config) { c.Storage.SyncInterval, c.History.Enabled = 10*time.Minute, false }
 	n := start(t, "/data", settings, OnDisk(storage.Disk{Log: log, State: state}))
 	c := join(t, n, "p", true)

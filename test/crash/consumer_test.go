@@ -5,8 +5,8 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/store/partition/check"
 	"github.com/millrace-mq/millrace/mqtt"
+	"github.com/millrace-mq/millrace/test/crash/check"
 	"github.com/millrace-mq/millrace/test/device"
 )
 

@@ -3,7 +3,7 @@
 //
 // The workload consists of producers and consumers on durable queues of every kind (trial_test.go),
 // and of durable sessions with queued messages and retained messages (session_test.go). Every
-// publish, acknowledgement and delivery is recorded, and internal/store/partition/check verifies
+// publish, acknowledgement and delivery is recorded, and test/crash/check verifies
 // these invariants:
 //   - An acknowledged message is stored exactly once, at the position that the acknowledgement
 //     reported, and in the order in which its producer sent it.

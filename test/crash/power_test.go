@@ -19,7 +19,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/node"
 	"github.com/millrace-mq/millrace/internal/node/storage"
-	"github.com/millrace-mq/millrace/internal/platform/vfs/memdisk"
+	"github.com/millrace-mq/millrace/test/faultydisk"
 	"github.com/millrace-mq/millrace/test/tier"
 )
 
@@ -28,7 +28,7 @@ var cutsWanted = flag.Int("cuts", 0, "number of writes at which to cut the power
 // machine is a simulated computer that runs a node. Its two disks, for the log and for the session
 // state, lose power at the same moment.
 type machine struct {
-	log    *memdisk.Faulty
+	log    *faultydisk.Disk
 	state  *pebblefs.MemFS
 	node   *node.Node
 	output *logBuffer
@@ -61,7 +61,7 @@ func (l *logBuffer) String() string {
 }
 
 func newMachine(seed uint64) *machine {
-	m := &machine{log: memdisk.NewFaulty(seed), state: pebblefs.NewCrashableMem(), rng: rand.New(rand.NewPCG(seed, 2)), output: &logBuffer{}, off: make(chan struct{})}
+	m := &machine{log: faultydisk.New(seed), state: pebblefs.NewCrashableMem(), rng: rand.New(rand.NewPCG(seed, 2)), output: &logBuffer{}, off: make(chan struct{})}
 	m.log.Watch(m.change)
 	return m
 }
@@ -150,7 +150,7 @@ func (m *machine) reboot() *machine {
 type outage struct {
 	t     *testing.T
 	seed  uint64
-	plant func(*memdisk.Faulty)
+	plant func(*faultydisk.Disk)
 	// bare disables the session clients, whose checks would fail the test immediately.
 	bare bool
 }
@@ -294,8 +294,8 @@ func TestPowerLossDuringFirstStart(t *testing.T) {
 
 // This test validates the checker: it must detect a disk that reports a sync without performing it.
 func TestPowerLossFindsPlantedBugs(t *testing.T) {
-	for name, plant := range map[string]func(*memdisk.Faulty){
-		"acknowledge before fsync": (*memdisk.Faulty).LieAboutSync, "forget the directory": (*memdisk.Faulty).LieAboutSyncDir,
+	for name, plant := range map[string]func(*faultydisk.Disk){
+		"acknowledge before fsync": (*faultydisk.Disk).LieAboutSync, "forget the directory": (*faultydisk.Disk).LieAboutSyncDir,
 	} {
 		t.Run(name, func(t *testing.T) {
 			o := &outage{t: t, seed: 1, plant: plant, bare: true}

@@ -3,8 +3,8 @@ package crash
 import (
 	"fmt"
 
-	"github.com/millrace-mq/millrace/internal/store/partition/check"
 	"github.com/millrace-mq/millrace/mqtt"
+	"github.com/millrace-mq/millrace/test/crash/check"
 	"github.com/millrace-mq/millrace/test/device"
 )
 

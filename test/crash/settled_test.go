@@ -3,7 +3,7 @@ package crash
 import (
 	"sync"
 
-	"github.com/millrace-mq/millrace/internal/store/partition/check"
+	"github.com/millrace-mq/millrace/test/crash/check"
 )
 
 // settled infers which settlements of one partition are on disk; see doc.go for the method. It is

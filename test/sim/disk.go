@@ -7,19 +7,19 @@ import (
 
 	pebblefs "github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/millrace-mq/millrace/internal/platform/vfs/memdisk"
+	"github.com/millrace-mq/millrace/test/faultydisk"
 )
 
 // sharedDisk is the file system of the session store. Its files use the space of the log's disk.
 type sharedDisk struct {
 	*pebblefs.MemFS
-	logs *memdisk.Faulty
+	logs *faultydisk.Disk
 	// hasExited is set when the process has ended. Its goroutines then write to files that no
 	// longer exist, until they exit too.
 	hasExited *atomic.Bool
 }
 
-// charge is like memdisk.Faulty.Charge.
+// charge is like faultydisk.Disk.Charge.
 func (d sharedDisk) charge(bytes int64) error {
 	if !d.hasExited.Load() && d.logs.Charge(bytes) != nil {
 		return syscall.ENOSPC

@@ -20,7 +20,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/node"
 	"github.com/millrace-mq/millrace/internal/node/storage"
 	"github.com/millrace-mq/millrace/internal/platform/clock"
-	"github.com/millrace-mq/millrace/internal/platform/vfs/memdisk"
+	"github.com/millrace-mq/millrace/test/faultydisk"
 )
 
 // Machine is a simulated host with its disks, its clock and one node.
@@ -36,7 +36,7 @@ type Machine struct {
 	mu          sync.Mutex
 	addr        netip.Addr
 	rng         *rand.Rand
-	logs        *memdisk.Faulty
+	logs        *faultydisk.Disk
 	state       *pebblefs.MemFS
 	slow        time.Duration // delay of each write to the log's disk
 	up          time.Time     // boot time of the machine
@@ -57,7 +57,7 @@ func newMachine(n *Net, seed uint64, i int, log *slog.Logger) *Machine {
 	name := nameOf(i)
 	return &Machine{
 		Name: name, addr: netip.AddrFrom4([4]byte{127, 0, 1, byte(i + 1)}), net: n, log: log.With("at", name), busy: make(chan struct{}, 1),
-		rng: rand.New(rand.NewPCG(seed, uint64(100+i))), logs: memdisk.NewFaulty(seed), state: pebblefs.NewCrashableMem(), up: time.Now(),
+		rng: rand.New(rand.NewPCG(seed, uint64(100+i))), logs: faultydisk.New(seed), state: pebblefs.NewCrashableMem(), up: time.Now(),
 	}
 }
 
@@ -166,7 +166,7 @@ func (m *Machine) isUp() bool {
 func (m *Machine) replaceDisks() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.logs, m.state = memdisk.NewFaulty(m.rng.Uint64()), pebblefs.NewCrashableMem()
+	m.logs, m.state = faultydisk.New(m.rng.Uint64()), pebblefs.NewCrashableMem()
 }
 
 // discardPacketsInFlight loses the data that the node has written and that has not arrived. The

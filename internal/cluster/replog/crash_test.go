@@ -7,7 +7,7 @@ import (
 	"strconv"
 	"testing"
 
-	"github.com/millrace-mq/millrace/internal/platform/vfs/memdisk"
+	"github.com/millrace-mq/millrace/test/faultydisk"
 
 	"go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/protobuf/proto"
@@ -49,7 +49,7 @@ func (s *storm) up(n *node) error {
 	}
 	if err != nil {
 		n.down = true
-		if errors.Is(err, memdisk.ErrPowerOff) {
+		if errors.Is(err, faultydisk.ErrPowerOff) {
 			return nil // power failed during startup; the node is booted again later
 		}
 		return err

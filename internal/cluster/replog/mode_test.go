@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"testing"
 
-	"github.com/millrace-mq/millrace/internal/platform/vfs/memdisk"
+	"github.com/millrace-mq/millrace/test/faultydisk"
 
 	"go.etcd.io/raft/v3/raftpb"
 
@@ -201,10 +201,10 @@ func TestTooLarge(t *testing.T) {
 // TestFullDisk checks that a full disk rejects ordinary commands but accepts essential ones, and
 // accepts all commands again once space is freed.
 func TestFullDisk(t *testing.T) {
-	var fs *memdisk.Faulty
+	var fs *faultydisk.Disk
 	c := bootCluster(t, 1, 1, GroupSettings{}, func(_ *Options, w *wal.Options) {
 		w.Reserve = 2 * w.SegmentSize
-		fs = w.FS.(*memdisk.Faulty)
+		fs = w.FS.(*faultydisk.Disk)
 		fs.SetCapacity(16 * w.SegmentSize)
 	})
 	g := c.nodes[1].host.Group(1)

@@ -14,7 +14,7 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"github.com/millrace-mq/millrace/internal/platform/vfs/memdisk"
+	"github.com/millrace-mq/millrace/test/faultydisk"
 
 	"go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/protobuf/proto"
@@ -190,7 +190,7 @@ type cluster struct {
 type node struct {
 	c    *cluster
 	id   uint64
-	fs   *memdisk.Faulty
+	fs   *faultydisk.Disk
 	log  *wal.Log
 	host *Host
 	m    map[uint64]*list // state machines, keyed by Raft group
@@ -206,7 +206,7 @@ type packet struct {
 func newCluster(t testing.TB, seed uint64, n int) *cluster {
 	c := &cluster{t: t, seed: seed, rng: rand.New(rand.NewPCG(seed, 2)), nodes: make(map[uint64]*node), cut: make(map[[2]uint64]bool)}
 	for id := uint64(1); id <= uint64(n); id++ {
-		c.nodes[id] = &node{c: c, id: id, fs: memdisk.NewFaulty(seed*100 + id), m: make(map[uint64]*list)}
+		c.nodes[id] = &node{c: c, id: id, fs: faultydisk.New(seed*100 + id), m: make(map[uint64]*list)}
 	}
 	return c
 }
@@ -319,7 +319,7 @@ func (n *node) run() {
 // diskLost shuts a node down after a disk error, which must come from an injected loss of power or
 // of written data.
 func (c *cluster) diskLost(n *node, err error) {
-	if !errors.Is(err, memdisk.ErrPowerOff) && !errors.Is(err, wal.ErrCorrupt) {
+	if !errors.Is(err, faultydisk.ErrPowerOff) && !errors.Is(err, wal.ErrCorrupt) {
 		c.t.Fatalf("node %d: %v", n.id, err)
 	}
 	n.host.Run() // let the host process the disk error

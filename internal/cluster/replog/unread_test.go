@@ -8,13 +8,13 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/millrace-mq/millrace/internal/platform/vfs/memdisk"
+	"github.com/millrace-mq/millrace/test/faultydisk"
 
 	"github.com/millrace-mq/millrace/internal/store/wal"
 )
 
 // spoil flips a bit of text in a node's WAL and returns the name of the corrupted file.
-func spoil(t *testing.T, fs *memdisk.Faulty, text string) string {
+func spoil(t *testing.T, fs *faultydisk.Disk, text string) string {
 	t.Helper()
 	names, err := fs.List("wal")
 	if err != nil {

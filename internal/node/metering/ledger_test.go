@@ -4,23 +4,23 @@ import (
 	"maps"
 	"testing"
 
-	"github.com/millrace-mq/millrace/internal/platform/vfs/memdisk"
 	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 	"github.com/millrace-mq/millrace/internal/store/datadir"
+	"github.com/millrace-mq/millrace/test/faultydisk"
 )
 
 // testNode is a node's traffic since its start, and its disk.
 type testNode struct {
 	*Ledger
 	traffic    map[tenant.ID]Counters
-	disk       *memdisk.Faulty
+	disk       *faultydisk.Disk
 	isDiskFull bool
 }
 
 // restart starts the node, after a power cut if it was running.
 func (n *testNode) restart(t *testing.T, number uint64) *testNode {
 	if n.disk == nil {
-		n.disk = memdisk.NewFaulty(number)
+		n.disk = faultydisk.New(number)
 	} else {
 		n.disk = n.disk.Crash()
 	}

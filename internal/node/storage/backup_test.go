@@ -19,12 +19,12 @@ import (
 	"github.com/millrace-mq/millrace/internal/node/membership"
 	"github.com/millrace-mq/millrace/internal/platform/clock"
 	"github.com/millrace-mq/millrace/internal/platform/vfs"
-	"github.com/millrace-mq/millrace/internal/platform/vfs/memdisk"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/internal/store/backup"
 	"github.com/millrace-mq/millrace/internal/store/datadir"
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 	"github.com/millrace-mq/millrace/mqtt"
+	"github.com/millrace-mq/millrace/test/faultydisk"
 	"github.com/millrace-mq/millrace/test/tier"
 )
 
@@ -119,7 +119,7 @@ func TestBackupImageIsConsistent(t *testing.T) {
 func TestRestoreAfterAnyPowerCut(t *testing.T) {
 	b, files := small(t, datadir.Format)
 	for cut := 1; ; cut++ {
-		disk := memdisk.NewFaulty(uint64(cut))
+		disk := faultydisk.New(uint64(cut))
 		disk.CutPower(cut)
 		_, failed := restore(disk, bytes.NewReader(b), "/a/d", nil)
 		for range 4 {
@@ -167,15 +167,15 @@ func TestFailedRestoreLeavesNoFiles(t *testing.T) {
 	newer, _ := small(t, datadir.Format+1)
 	for name, c := range map[string]struct {
 		b     []byte
-		spoil func(*memdisk.Faulty)
+		spoil func(*faultydisk.Disk)
 		want  string
 	}{
-		"no room":        {b, func(f *memdisk.Faulty) { f.SetCapacity(1000) }, "the disk of /d has"},
-		"a failed fsync": {b, func(f *memdisk.Faulty) { f.FailSync(3) }, "injected fsync failure"},
-		"newer data":     {newer, func(*memdisk.Faulty) {}, fmt.Sprintf("data format %d, and this version supports formats up to %d", datadir.Format+1, datadir.Format)},
-		"cut short":      {b[:len(b)-3], func(*memdisk.Faulty) {}, "the archive is truncated"},
+		"no room":        {b, func(f *faultydisk.Disk) { f.SetCapacity(1000) }, "the disk of /d has"},
+		"a failed fsync": {b, func(f *faultydisk.Disk) { f.FailSync(3) }, "injected fsync failure"},
+		"newer data":     {newer, func(*faultydisk.Disk) {}, fmt.Sprintf("data format %d, and this version supports formats up to %d", datadir.Format+1, datadir.Format)},
+		"cut short":      {b[:len(b)-3], func(*faultydisk.Disk) {}, "the archive is truncated"},
 	} {
-		disk := memdisk.NewFaulty(1)
+		disk := faultydisk.New(1)
 		c.spoil(disk)
 		if _, err := restore(disk, bytes.NewReader(c.b), "/d", nil); err == nil || !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%s: %v", name, err)

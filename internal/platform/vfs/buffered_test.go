@@ -6,12 +6,12 @@ import (
 	"testing"
 
 	"github.com/millrace-mq/millrace/internal/platform/vfs"
-	"github.com/millrace-mq/millrace/internal/platform/vfs/memdisk"
+	"github.com/millrace-mq/millrace/test/faultydisk"
 )
 
 // A buffered file reads like an ordinary one, and writes consecutive data with one operation.
 func TestBufferWrites(t *testing.T) {
-	disk, rng := memdisk.NewFaulty(1), rand.New(rand.NewPCG(1, 1))
+	disk, rng := faultydisk.New(1), rand.New(rand.NewPCG(1, 1))
 	f, err := vfs.BufferWrites(disk).Create("f")
 	if err != nil {
 		t.Fatal(err)

@@ -4,11 +4,11 @@ import (
 	"errors"
 	"testing"
 
-	"github.com/millrace-mq/millrace/internal/platform/vfs/memdisk"
+	"github.com/millrace-mq/millrace/test/faultydisk"
 )
 
 func TestBallast(t *testing.T) {
-	fs := memdisk.NewFaulty(1)
+	fs := faultydisk.New(1)
 	d, err := Open(fs, "data")
 	if err != nil {
 		t.Fatal(err)

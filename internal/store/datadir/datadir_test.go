@@ -10,6 +10,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/platform/vfs/memdisk"
 	"github.com/millrace-mq/millrace/internal/store/feature"
+	"github.com/millrace-mq/millrace/test/faultydisk"
 
 	"github.com/millrace-mq/millrace/internal/platform/vfs"
 )
@@ -196,7 +197,7 @@ func TestUnfinishedRestoreBlocksOpen(t *testing.T) {
 		return errors.Join(err, d.Close())
 	}
 	for cut := 1; ; cut++ {
-		faulty := memdisk.NewFaulty(uint64(cut))
+		faulty := faultydisk.New(uint64(cut))
 		faulty.CutPower(cut)
 		failed := restore(faulty)
 		for range 4 {
@@ -224,7 +225,7 @@ func TestUnfinishedRestoreBlocksOpen(t *testing.T) {
 // Open succeeds after a power cut at any point of creating the directory.
 func TestOpenAfterAnyPowerCut(t *testing.T) {
 	for cut := 1; ; cut++ {
-		faulty := memdisk.NewFaulty(uint64(cut))
+		faulty := faultydisk.New(uint64(cut))
 		faulty.CutPower(cut)
 		d, err := Open(faulty, "/a/d")
 		for range 4 {

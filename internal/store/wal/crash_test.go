@@ -12,7 +12,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/millrace-mq/millrace/internal/platform/vfs/memdisk"
+	"github.com/millrace-mq/millrace/test/faultydisk"
 	"github.com/millrace-mq/millrace/test/tier"
 )
 
@@ -142,7 +142,7 @@ func (m model) diffReplay(l *Log) (diff string) {
 // rig applies random updates to a log and tracks the expected contents.
 type rig struct {
 	rng   *rand.Rand
-	fs    *memdisk.Faulty
+	fs    *faultydisk.Disk
 	opt   Options
 	log   *Log
 	sure  model    // state that is on disk, as of the last successful Flush
@@ -157,7 +157,7 @@ type rig struct {
 
 func newRig(seed uint64, prepare func(*rig)) *rig {
 	r := &rig{
-		rng: rand.New(rand.NewPCG(seed, 1)), fs: memdisk.NewFaulty(seed),
+		rng: rand.New(rand.NewPCG(seed, 1)), fs: faultydisk.New(seed),
 		opt: Options{
 			Dir: "d/wal", SegmentSize: 16 << 10, HotSegments: 2, SpareSegments: 1,
 			Reserve: 1, Manual: true, Salt: seed + 1,
@@ -340,7 +340,7 @@ func crashes(seed uint64, n, steps int, prepare func(*rig)) (done bool, err erro
 	if err == nil {
 		return true, nil
 	}
-	if !errors.Is(err, memdisk.ErrPowerOff) {
+	if !errors.Is(err, faultydisk.ErrPowerOff) {
 		return false, fmt.Errorf("before the crash: %w", err)
 	}
 	for round := range 3 {
@@ -351,7 +351,7 @@ func crashes(seed uint64, n, steps int, prepare func(*rig)) (done bool, err erro
 		for err = nil; err == nil; {
 			err = r.step()
 		}
-		if !errors.Is(err, memdisk.ErrPowerOff) {
+		if !errors.Is(err, faultydisk.ErrPowerOff) {
 			return false, fmt.Errorf("after recovery %d: %w", round+1, err)
 		}
 	}

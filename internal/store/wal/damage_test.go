@@ -5,7 +5,7 @@ import (
 	"path"
 	"testing"
 
-	"github.com/millrace-mq/millrace/internal/platform/vfs/memdisk"
+	"github.com/millrace-mq/millrace/test/faultydisk"
 )
 
 const (
@@ -15,7 +15,7 @@ const (
 
 // fillRepairable returns a log with hot segments, both kinds of cold segments, and dead records.
 // Group 1 is committed, and group 2 is uncommitted, so that it has carry records.
-func fillRepairable(t *testing.T, fs *memdisk.Faulty) *Log {
+func fillRepairable(t *testing.T, fs *faultydisk.Disk) *Log {
 	opt := small(fs)
 	opt.Repairable = true
 	l := mustOpen(t, opt)
@@ -54,7 +54,7 @@ func repairAll(l *Log) error {
 }
 
 // wantRepaired checks the contents of a log from fillRepairable after a power loss.
-func wantRepaired(t *testing.T, l *Log, fs *memdisk.Faulty) {
+func wantRepaired(t *testing.T, l *Log, fs *faultydisk.Disk) {
 	t.Helper()
 	opt := l.opt
 	opt.FS = fs.Crash()
@@ -71,7 +71,7 @@ func wantRepaired(t *testing.T, l *Log, fs *memdisk.Faulty) {
 // A scrub finds an overwritten range anywhere in the log, and the repair loses nothing.
 func TestDamageIsRepaired(t *testing.T) {
 	for seed := range uint64(90) {
-		fs, r := memdisk.NewFaulty(seed), rand.New(rand.NewPCG(seed, 1))
+		fs, r := faultydisk.New(seed), rand.New(rand.NewPCG(seed, 1))
 		l := fillRepairable(t, fs)
 		if seed%2 == 0 {
 			l = reopen(t, l)
@@ -100,7 +100,7 @@ func TestDamageIsRepaired(t *testing.T) {
 // The reclaimer finds damage halfway through a copy. The log keeps working, and accepts only the
 // original entry as a repair.
 func TestReclaimerWaitsForRepair(t *testing.T) {
-	fs := memdisk.NewFaulty(1)
+	fs := faultydisk.New(1)
 	l := fillRepairable(t, fs)
 	put(t, l, GroupUpdate{Group: 5, Entries: entries(5, 1, 1, 1, repairableSize), State: &HardState{Term: 1, Commit: 1}})
 	run, _ := l.lookup(5).findEntry(1)

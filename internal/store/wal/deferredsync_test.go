@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/platform/vfs"
-	"github.com/millrace-mq/millrace/internal/platform/vfs/memdisk"
+	"github.com/millrace-mq/millrace/test/faultydisk"
 )
 
 // Deferred updates are readable at once. They share one sync, which happens after SyncDelay, with
@@ -26,7 +26,7 @@ func TestDeferredUpdatesShareOneSync(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				disk := memdisk.NewFaulty(1)
+				disk := faultydisk.New(1)
 				l := mustOpen(t, Options{FS: vfs.BufferWrites(disk), Dir: "wal", Reserve: 1, SyncDelay: time.Minute})
 				defer l.Close()
 				for i := uint64(1); i <= 50; i++ {
@@ -50,7 +50,7 @@ func TestDeferredUpdatesShareOneSync(t *testing.T) {
 func TestPowerLossWithDeferredSyncs(t *testing.T) {
 	const size = 700
 	for cut := 1; cut < 600; cut++ {
-		disk, rng := memdisk.NewFaulty(uint64(cut)), rand.New(rand.NewPCG(uint64(cut), 1))
+		disk, rng := faultydisk.New(uint64(cut)), rand.New(rand.NewPCG(uint64(cut), 1))
 		opt := small(disk)
 		if opt.SyncDelay = time.Minute; cut%3 == 0 {
 			opt.FS = vfs.BufferWrites(disk)

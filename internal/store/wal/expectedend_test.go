@@ -7,13 +7,13 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/millrace-mq/millrace/internal/platform/vfs/memdisk"
+	"github.com/millrace-mq/millrace/test/faultydisk"
 )
 
 // A truncated log looks like a valid shorter log. ExpectedEnd detects the difference, the error has
 // the file and offset, and no file is modified.
 func TestTruncatedLogIsDetected(t *testing.T) {
-	var fs *memdisk.Faulty
+	var fs *faultydisk.Disk
 	var opt Options
 	var newest string // the last segment; at is the offset of its last entries
 	var at int64
@@ -47,7 +47,7 @@ func TestTruncatedLogIsDetected(t *testing.T) {
 		{"no file", func() { remove(func(string) bool { return true }) }, []string{"end", "applied"}, false},
 	} {
 		for _, by := range []string{"end", "applied", "nothing"} {
-			fs = memdisk.NewFaulty(1)
+			fs = faultydisk.New(1)
 			opt = small(fs)
 			opt.HotSegments = 10
 			l := mustOpen(t, opt)
@@ -90,11 +90,11 @@ func TestTruncatedLogIsDetected(t *testing.T) {
 
 // A log that was replaced by a different log is detected.
 func TestReplacedLogIsDetected(t *testing.T) {
-	opt := small(memdisk.NewFaulty(1))
+	opt := small(faultydisk.New(1))
 	l := mustOpen(t, opt)
 	check(t, l.Close())
 	opt.ExpectedEnd.End = l.End()
-	opt.FS, opt.Salt = memdisk.NewFaulty(2), 100
+	opt.FS, opt.Salt = faultydisk.New(2), 100
 	known := opt.ExpectedEnd
 	opt.ExpectedEnd = ExpectedEnd{}
 	l = mustOpen(t, opt)

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/platform/vfs/memdisk"
+	"github.com/millrace-mq/millrace/test/faultydisk"
 
 	"github.com/millrace-mq/millrace/internal/platform/vfs"
 )
@@ -15,7 +16,7 @@ import (
 // After a failed sync, the log does not retry or acknowledge, but reads still work.
 func TestSyncFailureIsPermanent(t *testing.T) {
 	for _, manual := range []bool{true, false} {
-		fs := memdisk.NewFaulty(1)
+		fs := faultydisk.New(1)
 		opt := small(fs)
 		opt.Manual = manual
 		l := mustOpen(t, opt)
@@ -32,7 +33,7 @@ func TestSyncFailureIsPermanent(t *testing.T) {
 			"Sync":   l.Sync(),
 			"Err":    l.Err(),
 		} {
-			if !errors.Is(err, ErrFailed) || !errors.Is(err, memdisk.ErrSyncFailed) {
+			if !errors.Is(err, ErrFailed) || !errors.Is(err, faultydisk.ErrSyncFailed) {
 				t.Errorf("manual %t: %s after a failed sync: %v", manual, name, err)
 			}
 		}
@@ -59,7 +60,7 @@ func TestSyncFailureIsPermanent(t *testing.T) {
 // on it. That data must also survive a later power loss.
 func TestSyncFailureBeforePowerLoss(t *testing.T) {
 	for seed := range uint64(20) {
-		fs := memdisk.NewFaulty(seed)
+		fs := faultydisk.New(seed)
 		opt := small(fs)
 		l := mustOpen(t, opt)
 		put(t, l, GroupUpdate{Group: 1, Entries: entries(1, 1, 3, 1, 100)})
@@ -98,7 +99,7 @@ func TestAnySyncFailsBeforePowerLoss(t *testing.T) {
 	}
 	for i := range 300 {
 		n, more := 1+i/2, uint64(1+i%2*40)
-		fs := memdisk.NewFaulty(uint64(i))
+		fs := faultydisk.New(uint64(i))
 		opt := small(fs)
 		l := mustOpen(t, opt)
 		put(t, l, GroupUpdate{Group: 1, Entries: entries(1, 1, 1, 1, 3000)})
@@ -123,9 +124,9 @@ func TestAnySyncFailsBeforePowerLoss(t *testing.T) {
 }
 
 // filled creates a log with several segments, then closes it or simulates a crash.
-func filled(t *testing.T, clean bool) (*memdisk.Faulty, Options) {
+func filled(t *testing.T, clean bool) (*faultydisk.Disk, Options) {
 	t.Helper()
-	fs := memdisk.NewFaulty(1)
+	fs := faultydisk.New(1)
 	opt := small(fs)
 	opt.HotSegments = 10
 	l := mustOpen(t, opt)
@@ -199,7 +200,7 @@ func TestFlippedHeaderIsNoticed(t *testing.T) {
 
 // Every read verifies checksums, so corruption that occurs while the log is open is detected.
 func TestBitFlippedWhileOpen(t *testing.T) {
-	fs := memdisk.NewFaulty(1)
+	fs := faultydisk.New(1)
 	l := mustOpen(t, small(fs))
 	put(t, l, GroupUpdate{Group: 1, Entries: entries(1, 1, 3, 1, 100), Snapshot: &Snapshot{Index: 3, Data: []byte("abc")}})
 	name := path.Join(l.opt.Dir, l.mu.active.name)
@@ -272,7 +273,7 @@ func TestUnknownFormatIsRefused(t *testing.T) {
 // TestFullDisk fills the disk. The log reports Full in advance, still accepts updates that free
 // space, and resumes automatically.
 func TestFullDisk(t *testing.T) {
-	fs := memdisk.NewFaulty(1)
+	fs := faultydisk.New(1)
 	opt := small(fs)
 	opt.Reserve = 2 * opt.SegmentSize
 	fs.SetCapacity(10 * opt.SegmentSize)
@@ -325,7 +326,7 @@ func TestFullDisk(t *testing.T) {
 // Running out of file descriptors is treated like a full disk, not like a disk failure. The log
 // resumes when descriptors are available.
 func TestDescriptorExhaustionIsTemporary(t *testing.T) {
-	fs := memdisk.NewFaulty(1)
+	fs := faultydisk.New(1)
 	opt := small(fs)
 	l := mustOpen(t, opt)
 	fs.Exhaust(true)
@@ -373,7 +374,7 @@ func TestQuota(t *testing.T) {
 func TestInterruptedReuseKeepsTheEpoch(t *testing.T) {
 	found := make(map[uint64]int)
 	for seed := range uint64(200) {
-		fs := memdisk.NewFaulty(seed)
+		fs := faultydisk.New(seed)
 		check(t, fs.MkdirAll("wal"))
 		check(t, fs.SyncDir("/"))
 		s, err := createSegment(fs, "wal", 1, 16<<10, nil)
@@ -382,7 +383,7 @@ func TestInterruptedReuseKeepsTheEpoch(t *testing.T) {
 			check(t, s.startUse(segmentHeader{epoch: epoch}))
 		}
 		fs.CutPower(1 + int(seed%2)) // lose power during the write or the sync
-		if err := s.startUse(segmentHeader{epoch: 4}); !errors.Is(err, memdisk.ErrPowerOff) {
+		if err := s.startUse(segmentHeader{epoch: 4}); !errors.Is(err, faultydisk.ErrPowerOff) {
 			t.Fatal(err)
 		}
 		disk := fs.Crash()
@@ -403,7 +404,7 @@ func TestInterruptedReuseKeepsTheEpoch(t *testing.T) {
 // lost, and the remains of an interrupted write do not reappear after new records.
 func TestStartsOnAFullDisk(t *testing.T) {
 	for seed := range uint64(20) {
-		fs := memdisk.NewFaulty(seed)
+		fs := faultydisk.New(seed)
 		opt := small(fs)
 		fs.SetCapacity(opt.SegmentSize + 4<<10) // space for only one segment
 		l := mustOpen(t, opt)
@@ -440,7 +441,7 @@ func TestStartsOnAFullDisk(t *testing.T) {
 
 // The reclaimer must not append after Close, even if it is in the middle of a step.
 func TestReclaimerDoesNotAppendAfterClose(t *testing.T) {
-	l := mustOpen(t, small(memdisk.NewFaulty(1)))
+	l := mustOpen(t, small(faultydisk.New(1)))
 	put(t, l, GroupUpdate{Group: 1, Entries: entries(1, 1, 40, 1, 1000), State: &HardState{Term: 1, Commit: 40}})
 	l.mu.Lock()
 	oldest, before := l.mu.hot[0], l.mu.active.off
@@ -454,7 +455,7 @@ func TestReclaimerDoesNotAppendAfterClose(t *testing.T) {
 // The disk fails while the notifier's queue is full. The writer then blocks sending its last batch,
 // and must not hold the log's mutex, which the notifier needs.
 func TestFailureWhileTheNotifierIsBehind(t *testing.T) {
-	opt := small(memdisk.NewFaulty(1))
+	opt := small(faultydisk.New(1))
 	opt.Manual = false
 	l := mustOpen(t, opt)
 	await := func(what string, so func() bool) {

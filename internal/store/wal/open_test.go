@@ -4,7 +4,7 @@ import (
 	"testing"
 
 	"github.com/millrace-mq/millrace/internal/platform/vfs"
-	"github.com/millrace-mq/millrace/internal/platform/vfs/memdisk"
+	"github.com/millrace-mq/millrace/test/faultydisk"
 )
 
 // meteredFS counts file operations. Use it only with Options.Manual.
@@ -47,7 +47,7 @@ func (f *meteredFile) WriteAt(b []byte, off int64) (int, error) {
 
 // Open rewrites only the last write, because no earlier write can have had a failed sync.
 func TestStartRewritesOnlyTheLastWrite(t *testing.T) {
-	fs := memdisk.NewFaulty(1)
+	fs := faultydisk.New(1)
 	opt := small(fs)
 	l := mustOpen(t, opt)
 	for i := uint64(1); i <= 20; i++ {

@@ -6,12 +6,13 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/platform/vfs/memdisk"
+	"github.com/millrace-mq/millrace/test/faultydisk"
 )
 
 // When the disk suddenly fills up, Admit rejects ordinary entries and accepts essential entries
 // while space remains. Admitted appends never block.
 func TestAdmit(t *testing.T) {
-	fs := memdisk.NewFaulty(1)
+	fs := faultydisk.New(1)
 	opt := small(fs)
 	opt.Reserve = 1 // the disk fills up before Full can report it
 	ballast := false
@@ -59,7 +60,7 @@ func TestAdmit(t *testing.T) {
 // available.
 func TestWaitingForSpaceDoesNotSpin(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		fs := memdisk.NewFaulty(1)
+		fs := faultydisk.New(1)
 		opt := small(fs)
 		opt.Manual = false
 		fs.SetCapacity(4 * opt.SegmentSize)

@@ -11,12 +11,13 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/platform/vfs/memdisk"
+	"github.com/millrace-mq/millrace/test/faultydisk"
 )
 
 // Recovery reads the index files of full segments instead of the segments. A damaged index file
 // only makes recovery slower.
 func TestStartReadsNoFullSegments(t *testing.T) {
-	fs := memdisk.NewFaulty(1)
+	fs := faultydisk.New(1)
 	opt := small(fs)
 	opt.indexFrom = 1
 	l := mustOpen(t, opt)
@@ -130,7 +131,7 @@ func TestOldIndexesAreIgnored(t *testing.T) {
 }
 
 func TestIndexIgnoredAfterSegmentIsExtended(t *testing.T) {
-	fs := memdisk.NewFaulty(1)
+	fs := faultydisk.New(1)
 	opt := small(fs)
 	opt.indexFrom = 1
 	// Space for only one segment, so the log must continue in it.

@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"github.com/millrace-mq/millrace/internal/platform/vfs/memdisk"
+	"github.com/millrace-mq/millrace/test/faultydisk"
 )
 
 // A new log uses little disk space. The segment size grows when a segment fills up, and is
@@ -141,7 +142,7 @@ func TestSmallWritesWaitForShortPieces(t *testing.T) {
 // copied and after a restart. It is refused if the disk cannot hold it.
 func TestLargeEntryKeepsSegmentsSmall(t *testing.T) {
 	const large = 5 << 20
-	fs := memdisk.NewFaulty(1)
+	fs := faultydisk.New(1)
 	fs.SetCapacity(32 << 20)
 	l := mustOpen(t, Options{FS: fs, Dir: "wal", BusySegment: 1 << 20, Reserve: 8 << 20, Manual: true})
 	put(t, l, GroupUpdate{Group: 1, Entries: entries(1, 1, 1, 1, large), State: &HardState{Term: 1, Commit: 1}})

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/platform/vfs/memdisk"
+	"github.com/millrace-mq/millrace/test/faultydisk"
 	"github.com/millrace-mq/millrace/test/tier"
 )
 
@@ -67,18 +68,18 @@ func TestLogShrinksAfterBurst(t *testing.T) {
 
 // A power loss at any step of shrinking loses nothing.
 func TestPowerLossWhileShrinking(t *testing.T) {
-	disk := memdisk.NewFaulty(1)
+	disk := faultydisk.New(1)
 	opt := Options{FS: disk, Dir: "wal", SegmentSize: 8 << 20, Reserve: 1, Manual: true}
 	l := mustOpen(t, opt)
 	put(t, l, GroupUpdate{Group: 2, Entries: entries(2, 1, 3, 1, 100), State: &HardState{Term: 1, Commit: 2}})
 	last := writeBurst(t, l, 1)
 	check(t, l.Close())
-	for cut, err := 1, memdisk.ErrPowerOff; err != nil; cut += tier.Choose(11, 1) {
+	for cut, err := 1, faultydisk.ErrPowerOff; err != nil; cut += tier.Choose(11, 1) {
 		attempt, now := disk.Crash(), time.Now()
 		opt.FS = attempt
 		l = mustOpen(t, opt)
 		attempt.CutPower(cut)
-		if err = passTime(l, &now, firstShrinkWindow); err != nil && !errors.Is(err, memdisk.ErrPowerOff) {
+		if err = passTime(l, &now, firstShrinkWindow); err != nil && !errors.Is(err, faultydisk.ErrPowerOff) {
 			t.Fatal(err)
 		}
 		if err == nil && totalSize(l) > 16<<20 {

@@ -1,344 +1,223 @@
-// Package memdisk provides in-memory file systems, for nodes that run without a disk and for tests.
+// Package memdisk provides the in-memory file system of a node that runs without a data directory.
 //
-//   - Memory never fails.
-//   - Faulty can simulate a power loss. Unsynced data is then lost entirely, lost by sector or torn
-//     within a sector, and changes to unsynced directories may be lost. Faulty can also fail syncs,
-//     run out of space and flip bits. Finally, it can ignore syncs, to verify that a test would
-//     detect a missing sync. All faults are determined by one seed.
-//
-// One conformance suite (vfs_test.go) runs against both, and against the real file system.
+// Package test/faultydisk runs one conformance suite against this file system and the real one.
 package memdisk
 
 import (
 	"fmt"
 	"io"
-	"maps"
 	"math"
 	"path"
 	"slices"
-	"strings"
 	"sync"
 
 	"github.com/millrace-mq/millrace/internal/platform/vfs"
 )
 
-// Memory is an in-memory file system that injects no faults and is not persistent. Create one with
-// New.
+// Memory is a vfs.FS whose contents end with the process. Create one with New.
 type Memory struct {
-	d fileTree
+	mu sync.Mutex
+	// entries is keyed by absolute, clean path. A directory has a nil value. It is guarded by mu.
+	entries map[string]*contents
+	locks   map[string]*fileLock // guarded by mu; has the same kind of keys
 }
 
-// fileTree is the directory tree shared by the implementations of Memory and Faulty. rules is nil
-// for Memory.
-type fileTree struct {
-	mu struct {
-		sync.Mutex
-		root  *dir
-		locks map[string]*fileLock
-	}
-	rules *faultRules
+// contents holds the bytes of a file.
+type contents struct {
+	mu   sync.RWMutex
+	data []byte // guarded by mu
 }
 
-// dir is a directory. The journal and synced fields are used only by Faulty.
-type dir struct {
-	entries map[string]any // *dir or *inode
-	synced  map[string]any // entries as of the last SyncDir
-	journal []dirOp        // changes since the last SyncDir
-}
-
-// dirOp is an atomic change to a directory. A rename within a directory is a single dirOp. Renames
-// across directories are not supported.
-type dirOp struct {
-	remove string // name to remove, or ""
-	add    string // name to bind to node, or ""
-	node   any
-}
-
-// inode holds a file's contents. The synced and pending fields are used only by Faulty.
-type inode struct {
-	mu struct {
-		sync.RWMutex
-		data    []byte
-		synced  []byte
-		pending []unsyncedWrite // written since the last successful Sync
-	}
-}
-
-// unsyncedWrite is one write that no Sync has covered. Its size field is the length of the file
-// after the write. Its data field is nil for a Truncate.
-type unsyncedWrite struct {
-	off  int64
-	data []byte
-	size int64
-}
-
-type memFile struct {
-	d        *fileTree
-	name     string
-	node     *inode
-	readOnly bool
-}
-
-type fileLock struct {
-	d    *fileTree
-	name string
-}
-
-// New returns an empty file system that contains only the root directory.
+// New returns a file system that contains only the root directory.
 func New() *Memory {
-	m := &Memory{}
-	m.d.init(nil)
-	return m
+	return &Memory{entries: map[string]*contents{"/": nil}, locks: map[string]*fileLock{}}
 }
 
-func (t *fileTree) init(r *faultRules) {
-	t.rules = r
-	t.mu.root = newDir()
-	t.mu.locks = make(map[string]*fileLock)
-}
-
-func newDir() *dir {
-	return &dir{entries: make(map[string]any), synced: make(map[string]any)}
-}
+func clean(name string) string { return path.Clean("/" + name) }
 
 func notExist(op, name string) error { return fmt.Errorf("%s %s: %w", op, name, vfs.ErrNotExist) }
 
-// splitPath cleans a path and splits it into its elements, relative to the root.
-func splitPath(name string) []string {
-	name = strings.Trim(path.Clean("/"+name), "/")
-	if name == "" {
-		return nil
-	}
-	return strings.Split(name, "/")
+// isDir reports whether a clean path is a directory. The caller must hold m.mu.
+func (m *Memory) isDir(name string) bool {
+	c, exists := m.entries[name]
+	return exists && c == nil
 }
 
-// walk returns the directory at the given path, or nil. The tree's lock must be held.
-func (t *fileTree) walk(elems []string) *dir {
-	at := t.mu.root
-	for _, e := range elems {
-		next, ok := at.entries[e].(*dir)
-		if !ok {
-			return nil
-		}
-		at = next
-	}
-	return at
-}
-
-// split returns the parent directory and base name of a path. The tree's lock must be held.
-func (t *fileTree) split(name string) (*dir, string) {
-	elems := splitPath(name)
-	if len(elems) == 0 {
-		return nil, ""
-	}
-	return t.walk(elems[:len(elems)-1]), elems[len(elems)-1]
-}
-
-// change applies a directory operation and, for Faulty, journals it until the next SyncDir.
-func (t *fileTree) change(in *dir, op dirOp) {
-	op.apply(in.entries)
-	if t.rules != nil {
-		in.journal = append(in.journal, op)
-	}
-}
-
-func (op dirOp) apply(to map[string]any) {
-	if op.remove != "" {
-		delete(to, op.remove)
-	}
-	if op.add != "" {
-		to[op.add] = op.node
-	}
-}
-
-func (t *fileTree) create(name string) (vfs.File, error) {
-	if err := t.rules.step(opDir); err != nil {
-		return nil, err
-	}
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	in, base := t.split(name)
-	if in == nil {
+// Create implements vfs.FS.
+func (m *Memory) Create(name string) (vfs.File, error) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	key := clean(name)
+	if !m.isDir(path.Dir(key)) {
 		return nil, notExist("create", name)
 	}
-	if in.entries[base] != nil {
+	if _, exists := m.entries[key]; exists {
 		return nil, fmt.Errorf("create %s: %w", name, vfs.ErrExist)
 	}
-	node := &inode{}
-	t.change(in, dirOp{add: base, node: node})
-	return &memFile{d: t, name: name, node: node}, nil
+	m.entries[key] = new(contents)
+	return &file{m.entries[key], name, true}, nil
 }
 
-func (t *fileTree) open(name string, readOnly bool) (vfs.File, error) {
-	if err := t.rules.checkPower(); err != nil {
-		return nil, err
+// Open implements vfs.FS.
+func (m *Memory) Open(name string) (vfs.File, error) { return m.open(name, false) }
+
+// OpenWrite implements vfs.FS.
+func (m *Memory) OpenWrite(name string) (vfs.File, error) { return m.open(name, true) }
+
+func (m *Memory) open(name string, isWritable bool) (vfs.File, error) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if c := m.entries[clean(name)]; c != nil {
+		return &file{c, name, isWritable}, nil
 	}
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	in, base := t.split(name)
-	if in == nil {
-		return nil, notExist("open", name)
-	}
-	node, ok := in.entries[base].(*inode)
-	if !ok {
-		return nil, notExist("open", name)
-	}
-	return &memFile{d: t, name: name, node: node, readOnly: readOnly}, nil
+	return nil, notExist("open", name)
 }
 
-func (t *fileTree) remove(name string) error {
-	if err := t.rules.step(opDir); err != nil {
-		return err
-	}
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	in, base := t.split(name)
-	if in == nil {
+// Remove implements vfs.FS.
+func (m *Memory) Remove(name string) error {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.entries[clean(name)] == nil {
 		return notExist("remove", name)
 	}
-	node, ok := in.entries[base].(*inode)
-	if !ok {
-		return notExist("remove", name)
-	}
-	t.rules.release(node.size())
-	t.change(in, dirOp{remove: base})
+	delete(m.entries, clean(name))
 	return nil
 }
 
-func (t *fileTree) rename(oldName, newName string) error {
-	if err := t.rules.step(opDir); err != nil {
-		return err
-	}
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	from, oldBase := t.split(oldName)
-	to, newBase := t.split(newName)
-	if from == nil || to == nil || from.entries[oldBase] == nil {
+// Rename implements vfs.FS for files. It does not rename directories.
+func (m *Memory) Rename(oldName, newName string) error {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	from, to := clean(oldName), clean(newName)
+	c := m.entries[from]
+	if c == nil || !m.isDir(path.Dir(to)) {
 		return notExist("rename", oldName)
 	}
-	if from != to {
-		return fmt.Errorf("rename %s: moving a file to another directory is not supported", oldName)
+	delete(m.entries, from)
+	m.entries[to] = c
+	return nil
+}
+
+// List implements vfs.FS.
+func (m *Memory) List(dir string) (names []string, err error) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	key := clean(dir)
+	if !m.isDir(key) {
+		return nil, notExist("list", dir)
 	}
-	if oldBase != newBase {
-		t.change(from, dirOp{remove: oldBase, add: newBase, node: from.entries[oldBase]})
+	for name := range m.entries {
+		if name != key && path.Dir(name) == key {
+			names = append(names, path.Base(name))
+		}
+	}
+	slices.Sort(names)
+	return names, nil
+}
+
+// MkdirAll implements vfs.FS.
+func (m *Memory) MkdirAll(dir string) error {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	var missing []string
+	for name := clean(dir); !m.isDir(name); name = path.Dir(name) {
+		if m.entries[name] != nil {
+			return fmt.Errorf("mkdir %s: %w", dir, vfs.ErrExist)
+		}
+		missing = append(missing, name)
+	}
+	for _, name := range missing {
+		m.entries[name] = nil
 	}
 	return nil
 }
 
-func (t *fileTree) list(name string) ([]string, error) {
-	if err := t.rules.checkPower(); err != nil {
-		return nil, err
-	}
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	at := t.walk(splitPath(name))
-	if at == nil {
-		return nil, notExist("list", name)
-	}
-	return slices.Sorted(maps.Keys(at.entries)), nil
-}
-
-func (t *fileTree) mkdirAll(name string) error {
-	if err := t.rules.step(opDir); err != nil {
-		return err
-	}
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	at := t.mu.root
-	for _, e := range splitPath(name) {
-		if at.entries[e] == nil {
-			t.change(at, dirOp{add: e, node: newDir()})
-		}
-		next, ok := at.entries[e].(*dir)
-		if !ok {
-			return fmt.Errorf("mkdir %s: %w", name, vfs.ErrExist)
-		}
-		at = next
+// SyncDir implements vfs.FS. It only checks that the directory exists.
+func (m *Memory) SyncDir(dir string) error {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if !m.isDir(clean(dir)) {
+		return notExist("sync", dir)
 	}
 	return nil
 }
 
-func (t *fileTree) syncDir(name string) error {
-	if err := t.rules.step(opSyncDir); err != nil {
-		return err
-	}
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	at := t.walk(splitPath(name))
-	if at == nil {
-		return notExist("sync", name)
-	}
-	if t.rules != nil && !t.rules.lieDir {
-		for _, op := range at.journal {
-			op.apply(at.synced)
-		}
-		at.journal = nil
-	}
-	return nil
-}
-
-func (t *fileTree) lock(name string) (io.Closer, error) {
-	if err := t.rules.checkPower(); err != nil {
-		return nil, err
-	}
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if in, _ := t.split(name); in == nil {
+// Lock implements vfs.FS.
+func (m *Memory) Lock(name string) (io.Closer, error) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	key := clean(name)
+	if !m.isDir(path.Dir(key)) {
 		return nil, notExist("lock", name)
 	}
-	name = strings.Join(splitPath(name), "/")
-	if t.mu.locks[name] != nil {
+	if m.locks[key] != nil {
 		return nil, fmt.Errorf("%w: %s", vfs.ErrLocked, name)
 	}
-	l := &fileLock{d: t, name: name}
-	t.mu.locks[name] = l
-	return l, nil
+	m.locks[key] = &fileLock{m, key}
+	return m.locks[key], nil
+}
+
+// Space implements vfs.FS. It always reports unlimited free space.
+func (m *Memory) Space(string) (vfs.Space, error) {
+	return vfs.Space{Free: math.MaxInt64 / 2, Total: math.MaxInt64}, nil
+}
+
+type fileLock struct {
+	m   *Memory
+	key string
 }
 
 // Close releases the lock. Further calls have no effect.
 func (l *fileLock) Close() error {
-	l.d.mu.Lock()
-	defer l.d.mu.Unlock()
-	if l.d.mu.locks[l.name] == l {
-		delete(l.d.mu.locks, l.name)
+	l.m.mu.Lock()
+	defer l.m.mu.Unlock()
+	if l.m.locks[l.key] == l {
+		delete(l.m.locks, l.key)
 	}
 	return nil
 }
 
-func (i *inode) size() int64 {
-	i.mu.RLock()
-	defer i.mu.RUnlock()
-	return int64(len(i.mu.data))
+// file is an open file. It implements vfs.File.
+type file struct {
+	*contents
+	name       string
+	isWritable bool
 }
 
-// Create implements FS.
-func (m *Memory) Create(name string) (vfs.File, error) { return m.d.create(name) }
-
-// Open implements FS.
-func (m *Memory) Open(name string) (vfs.File, error) { return m.d.open(name, true) }
-
-// OpenWrite implements FS.
-func (m *Memory) OpenWrite(name string) (vfs.File, error) { return m.d.open(name, false) }
-
-// Remove implements FS.
-func (m *Memory) Remove(name string) error { return m.d.remove(name) }
-
-// Rename implements FS, within one directory.
-func (m *Memory) Rename(oldName, newName string) error { return m.d.rename(oldName, newName) }
-
-// List implements FS.
-func (m *Memory) List(name string) ([]string, error) { return m.d.list(name) }
-
-// MkdirAll implements FS.
-func (m *Memory) MkdirAll(name string) error { return m.d.mkdirAll(name) }
-
-// SyncDir implements FS.
-func (m *Memory) SyncDir(name string) error { return m.d.syncDir(name) }
-
-// Lock implements FS.
-func (m *Memory) Lock(name string) (io.Closer, error) { return m.d.lock(name) }
-
-// Space implements FS. It always reports unlimited free space.
-func (m *Memory) Space(string) (vfs.Space, error) {
-	return vfs.Space{Free: math.MaxInt64 / 2, Total: math.MaxInt64}, nil
+func (f *file) ReadAt(b []byte, off int64) (n int, err error) {
+	f.mu.RLock()
+	defer f.mu.RUnlock()
+	if off < int64(len(f.data)) {
+		n = copy(b, f.data[off:])
+	}
+	if n < len(b) {
+		err = io.EOF
+	}
+	return n, err
 }
+
+func (f *file) WriteAt(b []byte, off int64) (int, error) {
+	if !f.isWritable {
+		return 0, fmt.Errorf("write %s: the file is open for reading only", f.name)
+	}
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if end := int(off) + len(b); end > len(f.data) {
+		f.data = append(f.data, make([]byte, end-len(f.data))...)
+	}
+	return copy(f.data[off:], b), nil
+}
+
+func (f *file) Allocate(size int64) error {
+	_, err := f.WriteAt(nil, size)
+	return err
+}
+
+func (f *file) Size() (int64, error) {
+	f.mu.RLock()
+	defer f.mu.RUnlock()
+	return int64(len(f.data)), nil
+}
+
+func (*file) Sync() error  { return nil }
+func (*file) Close() error { return nil }

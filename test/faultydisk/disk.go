@@ -1,4 +1,4 @@
-package memdisk
+package faultydisk
 
 import (
 	"bytes"
@@ -27,10 +27,10 @@ var (
 // sector is the unit, in bytes, in which unsynced data survives or is lost in a power loss.
 const sector = 512
 
-// Faulty is an in-memory disk that can simulate power loss and I/O errors. The same seed and
+// Disk is an in-memory disk that can simulate power loss and I/O errors. The same seed and
 // sequence of operations produce the same faults, provided that operations are not concurrent.
-// Create one with NewFaulty. Faults can be configured at any time.
-type Faulty struct {
+// Create one with New. Faults can be configured at any time.
+type Disk struct {
 	d fileTree
 	r *faultRules
 }
@@ -45,7 +45,7 @@ const (
 	opSyncDir
 )
 
-// faultRules holds the fault configuration of a disk. A nil *faultRules injects no faults.
+// faultRules holds the fault configuration of a disk.
 type faultRules struct {
 	lieSync, lieDir bool // must be set before the disk is used
 
@@ -63,19 +63,19 @@ type faultRules struct {
 	}
 }
 
-// NewFaulty returns an empty disk with no faults configured.
-func NewFaulty(seed uint64) *Faulty {
+// New returns an empty disk with no faults configured.
+func New(seed uint64) *Disk {
 	r := &faultRules{}
 	r.mu.rng = rand.New(rand.NewPCG(seed, 0x6d696c6c))
 	r.mu.capacity = math.MaxInt64 / 2
-	f := &Faulty{r: r}
+	f := &Disk{r: r}
 	f.d.init(r)
 	return f
 }
 
 // Ops returns the number of modifying operations attempted so far: writes, truncations, syncs and
 // directory changes. CutPower can interrupt any of them.
-func (f *Faulty) Ops() int {
+func (f *Disk) Ops() int {
 	f.r.mu.Lock()
 	defer f.r.mu.Unlock()
 	return f.r.mu.ops
@@ -84,7 +84,7 @@ func (f *Faulty) Ops() int {
 // CutPower schedules a power loss during the n-th modifying operation from now, where 1 is the
 // next. That operation and all later ones fail with ErrPowerOff. Part of an interrupted write may
 // survive in the disk that Crash returns.
-func (f *Faulty) CutPower(n int) {
+func (f *Disk) CutPower(n int) {
 	f.r.mu.Lock()
 	defer f.r.mu.Unlock()
 	f.r.mu.cutAt = f.r.mu.ops + n
@@ -93,7 +93,7 @@ func (f *Faulty) CutPower(n int) {
 // Watch sets a callback that is called before each modifying operation, on the operation's
 // goroutine, until the power is off. The callback may call CutPower(1), configure other faults and
 // call Crash, but must not modify the disk.
-func (f *Faulty) Watch(watch func()) {
+func (f *Disk) Watch(watch func()) {
 	f.r.mu.Lock()
 	defer f.r.mu.Unlock()
 	f.r.mu.watch = watch
@@ -101,7 +101,7 @@ func (f *Faulty) Watch(watch func()) {
 
 // FailSync makes the n-th file Sync from now fail. As on a real disk, the writes that it covered
 // never become durable, even if a later Sync succeeds.
-func (f *Faulty) FailSync(n int) {
+func (f *Disk) FailSync(n int) {
 	f.r.mu.Lock()
 	defer f.r.mu.Unlock()
 	f.r.mu.failSync = n
@@ -109,7 +109,7 @@ func (f *Faulty) FailSync(n int) {
 
 // SetCapacity limits the total size of all files, in bytes. If the limit is below the current
 // usage, no file can grow.
-func (f *Faulty) SetCapacity(n int64) {
+func (f *Disk) SetCapacity(n int64) {
 	f.r.mu.Lock()
 	defer f.r.mu.Unlock()
 	f.r.mu.capacity = n
@@ -118,10 +118,10 @@ func (f *Faulty) SetCapacity(n int64) {
 // Charge counts n more bytes against the capacity, or fewer if n is negative, for files that
 // another file system keeps on the same disk. It returns vfs.ErrNoSpace if they do not fit. Crash
 // does not carry the charges over.
-func (f *Faulty) Charge(n int64) error { return f.r.reserveSpace(n) }
+func (f *Disk) Charge(n int64) error { return f.r.reserveSpace(n) }
 
 // Used returns the total size of all files and charges, in bytes.
-func (f *Faulty) Used() int64 {
+func (f *Disk) Used() int64 {
 	f.r.mu.Lock()
 	defer f.r.mu.Unlock()
 	return f.r.mu.used
@@ -129,7 +129,7 @@ func (f *Faulty) Used() int64 {
 
 // Exhaust turns the simulation of file descriptor exhaustion on or off. While it is on, opening a
 // file or directory fails with ErrExhausted.
-func (f *Faulty) Exhaust(on bool) {
+func (f *Disk) Exhaust(on bool) {
 	f.r.mu.Lock()
 	defer f.r.mu.Unlock()
 	f.r.mu.noFiles = on
@@ -147,14 +147,14 @@ func (r *faultRules) checkDescriptors() error {
 
 // LieAboutSync makes every Sync succeed without making data durable. Tests use it to verify that
 // they would detect an acknowledgement sent before fsync. Call it before the disk is used.
-func (f *Faulty) LieAboutSync() { f.r.lieSync = true }
+func (f *Disk) LieAboutSync() { f.r.lieSync = true }
 
 // LieAboutSyncDir makes every SyncDir succeed without effect. Tests use it to verify that they
 // would detect a missing directory sync. Call it before the disk is used.
-func (f *Faulty) LieAboutSyncDir() { f.r.lieDir = true }
+func (f *Disk) LieAboutSyncDir() { f.r.lieDir = true }
 
 // Flip inverts one bit of a file, in both its current and its synced contents.
-func (f *Faulty) Flip(name string, off int64, bit uint) error {
+func (f *Disk) Flip(name string, off int64, bit uint) error {
 	file, err := f.d.open(name, false)
 	if err != nil {
 		return err
@@ -174,9 +174,6 @@ func (f *Faulty) Flip(name string, off int64, bit uint) error {
 
 // step counts a modifying operation and returns the fault to inject, if any.
 func (r *faultRules) step(kind diskOperation) error {
-	if r == nil {
-		return nil
-	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if watch := r.mu.watch; watch != nil && !r.mu.off {
@@ -202,9 +199,6 @@ func (r *faultRules) step(kind diskOperation) error {
 }
 
 func (r *faultRules) checkPower() error {
-	if r == nil {
-		return nil
-	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.mu.off {
@@ -216,9 +210,6 @@ func (r *faultRules) checkPower() error {
 // reserveSpace accounts for a file growing by n bytes, or shrinking if n is negative. It returns
 // vfs.ErrNoSpace if the capacity would be exceeded.
 func (r *faultRules) reserveSpace(n int64) error {
-	if r == nil {
-		return nil
-	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if n > 0 && r.mu.used+n > r.mu.capacity {
@@ -232,9 +223,6 @@ func (r *faultRules) release(n int64) { _ = r.reserveSpace(-n) } // releasing sp
 
 // recordUnsynced records a write that a power loss may undo. The inode's lock must be held.
 func (r *faultRules) recordUnsynced(n *inode, e unsyncedWrite) {
-	if r == nil {
-		return
-	}
 	e.data = bytes.Clone(e.data)
 	n.mu.pending = append(n.mu.pending, e)
 }
@@ -243,12 +231,12 @@ func (r *faultRules) recordUnsynced(n *inode, e unsyncedWrite) {
 // the same capacity and sync behavior, is powered on, and has no power loss scheduled. Each call
 // may return different contents, determined by the seed. The original disk is not modified, and
 // stays off if its power was cut.
-func (f *Faulty) Crash() *Faulty {
+func (f *Disk) Crash() *Disk {
 	f.r.mu.Lock()
 	rng := rand.New(rand.NewPCG(f.r.mu.rng.Uint64(), f.r.mu.rng.Uint64()))
 	capacity := f.r.mu.capacity
 	f.r.mu.Unlock()
-	found := NewFaulty(rng.Uint64())
+	found := New(rng.Uint64())
 	found.r.mu.capacity = capacity
 	found.r.lieSync, found.r.lieDir = f.r.lieSync, f.r.lieDir
 	f.d.mu.Lock()
@@ -344,7 +332,7 @@ func (c *powerLossCopier) sectors(b []byte, e unsyncedWrite) []byte {
 }
 
 // Create implements FS.
-func (f *Faulty) Create(name string) (vfs.File, error) {
+func (f *Disk) Create(name string) (vfs.File, error) {
 	if err := f.r.checkDescriptors(); err != nil {
 		return nil, err
 	}
@@ -352,7 +340,7 @@ func (f *Faulty) Create(name string) (vfs.File, error) {
 }
 
 // Open implements FS.
-func (f *Faulty) Open(name string) (vfs.File, error) {
+func (f *Disk) Open(name string) (vfs.File, error) {
 	if err := f.r.checkDescriptors(); err != nil {
 		return nil, err
 	}
@@ -360,7 +348,7 @@ func (f *Faulty) Open(name string) (vfs.File, error) {
 }
 
 // OpenWrite implements FS.
-func (f *Faulty) OpenWrite(name string) (vfs.File, error) {
+func (f *Disk) OpenWrite(name string) (vfs.File, error) {
 	if err := f.r.checkDescriptors(); err != nil {
 		return nil, err
 	}
@@ -368,19 +356,19 @@ func (f *Faulty) OpenWrite(name string) (vfs.File, error) {
 }
 
 // Remove implements FS.
-func (f *Faulty) Remove(name string) error { return f.d.remove(name) }
+func (f *Disk) Remove(name string) error { return f.d.remove(name) }
 
 // Rename implements FS, within one directory.
-func (f *Faulty) Rename(oldName, newName string) error { return f.d.rename(oldName, newName) }
+func (f *Disk) Rename(oldName, newName string) error { return f.d.rename(oldName, newName) }
 
 // List implements FS.
-func (f *Faulty) List(name string) ([]string, error) { return f.d.list(name) }
+func (f *Disk) List(name string) ([]string, error) { return f.d.list(name) }
 
 // MkdirAll implements FS.
-func (f *Faulty) MkdirAll(name string) error { return f.d.mkdirAll(name) }
+func (f *Disk) MkdirAll(name string) error { return f.d.mkdirAll(name) }
 
 // SyncDir implements FS.
-func (f *Faulty) SyncDir(name string) error {
+func (f *Disk) SyncDir(name string) error {
 	if err := f.r.checkDescriptors(); err != nil {
 		return err
 	}
@@ -388,10 +376,10 @@ func (f *Faulty) SyncDir(name string) error {
 }
 
 // Lock implements FS.
-func (f *Faulty) Lock(name string) (io.Closer, error) { return f.d.lock(name) }
+func (f *Disk) Lock(name string) (io.Closer, error) { return f.d.lock(name) }
 
 // Space implements FS.
-func (f *Faulty) Space(string) (vfs.Space, error) {
+func (f *Disk) Space(string) (vfs.Space, error) {
 	f.r.mu.Lock()
 	defer f.r.mu.Unlock()
 	if f.r.mu.off {

@@ -1,4 +1,4 @@
-package memdisk
+package faultydisk
 
 import (
 	"bytes"
@@ -12,14 +12,15 @@ import (
 	"testing"
 
 	"github.com/millrace-mq/millrace/internal/platform/vfs"
+	"github.com/millrace-mq/millrace/internal/platform/vfs/memdisk"
 )
 
 // each runs a conformance test against every FS implementation. root is an existing directory in
 // fs.
 func each(t *testing.T, test func(t *testing.T, fs vfs.FS, root string)) {
 	t.Run("os", func(t *testing.T) { test(t, vfs.OS{}, filepath.ToSlash(t.TempDir())) })
-	t.Run("memory", func(t *testing.T) { test(t, New(), "/") })
-	t.Run("faulty", func(t *testing.T) { test(t, NewFaulty(1), "/") })
+	t.Run("memory", func(t *testing.T) { test(t, memdisk.New(), "/") })
+	t.Run("faulty", func(t *testing.T) { test(t, New(1), "/") })
 }
 
 func must[T any](t *testing.T) func(T, error) T {

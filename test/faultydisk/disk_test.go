@@ -1,4 +1,4 @@
-package memdisk
+package faultydisk
 
 import (
 	"bytes"
@@ -19,7 +19,7 @@ func fill(t *testing.T, f vfs.File, off int64, n int, v byte) {
 func TestSyncedBytesSurviveAndOthersMayNot(t *testing.T) {
 	seen := map[string]bool{}
 	for seed := range uint64(100) {
-		fs := NewFaulty(seed)
+		fs := New(seed)
 		f := must[vfs.File](t)(fs.Create("a"))
 		fill(t, f, 0, 2*sector, 1)
 		check(t, f.Sync())
@@ -49,7 +49,7 @@ func TestSyncedBytesSurviveAndOthersMayNot(t *testing.T) {
 func TestNamesNeedTheirDirectorySynced(t *testing.T) {
 	there := map[bool]int{}
 	for seed := range uint64(50) {
-		fs := NewFaulty(seed)
+		fs := New(seed)
 		check(t, fs.MkdirAll("d"))
 		check(t, fs.SyncDir("/"))
 		write(t, fs, "d/kept", []byte("k"))
@@ -70,7 +70,7 @@ func TestNamesNeedTheirDirectorySynced(t *testing.T) {
 
 func TestRenameIsAllOrNothing(t *testing.T) {
 	for seed := range uint64(50) {
-		fs := NewFaulty(seed)
+		fs := New(seed)
 		write(t, fs, "old", []byte("x"))
 		check(t, fs.SyncDir("/"))
 		check(t, fs.Rename("old", "new"))
@@ -84,7 +84,7 @@ func TestRenameIsAllOrNothing(t *testing.T) {
 }
 
 func TestPowerCut(t *testing.T) {
-	fs := NewFaulty(7)
+	fs := New(7)
 	f := must[vfs.File](t)(fs.Create("a"))
 	check(t, fs.SyncDir("/"))
 	before := fs.Ops()
@@ -111,7 +111,7 @@ func TestPowerCut(t *testing.T) {
 }
 
 func TestFailedSyncNeverWrites(t *testing.T) {
-	fs := NewFaulty(3)
+	fs := New(3)
 	f := must[vfs.File](t)(fs.Create("a"))
 	check(t, fs.SyncDir("/"))
 	fs.FailSync(2)
@@ -132,7 +132,7 @@ func TestFailedSyncNeverWrites(t *testing.T) {
 }
 
 func TestFullDisk(t *testing.T) {
-	fs := NewFaulty(1)
+	fs := New(1)
 	fs.SetCapacity(1000)
 	f := must[vfs.File](t)(fs.Create("a"))
 	fill(t, f, 0, 900, 1)
@@ -154,7 +154,7 @@ func TestFullDisk(t *testing.T) {
 }
 
 func TestFlip(t *testing.T) {
-	fs := NewFaulty(1)
+	fs := New(1)
 	write(t, fs, "a", []byte{0, 0, 0})
 	check(t, fs.SyncDir("/"))
 	check(t, fs.Flip("a", 1, 3))
@@ -171,13 +171,13 @@ func TestFlip(t *testing.T) {
 func TestIgnoredSyncsLoseData(t *testing.T) {
 	lostBytes, lostName := false, false
 	for seed := range uint64(20) {
-		fs := NewFaulty(seed)
+		fs := New(seed)
 		fs.LieAboutSync()
 		write(t, fs, "a", bytes.Repeat([]byte{1}, 5*sector))
 		check(t, fs.SyncDir("/"))
 		lostBytes = lostBytes || len(read(t, fs.Crash(), "a")) < 5*sector
 
-		fs = NewFaulty(seed)
+		fs = New(seed)
 		fs.LieAboutSyncDir()
 		write(t, fs, "a", nil)
 		check(t, fs.SyncDir("/"))
@@ -192,7 +192,7 @@ func TestIgnoredSyncsLoseData(t *testing.T) {
 // Faults must be deterministic, so that a failing seed can be reproduced.
 func TestSameSeedSameFaults(t *testing.T) {
 	run := func() []byte {
-		fs := NewFaulty(42)
+		fs := New(42)
 		var all []byte
 		for i := range 5 {
 			name := fmt.Sprintf("f%d", i)

@@ -1,4 +1,4 @@
-package memdisk
+package faultydisk
 
 import (
 	"errors"
@@ -9,7 +9,7 @@ import (
 
 var errReadOnly = errors.New("vfs: file is open for reading only")
 
-// ReadAt implements io.ReaderAt. The data includes any bits inverted by Faulty.Flip.
+// ReadAt implements io.ReaderAt. The data includes any bits inverted by Disk.Flip.
 func (f *memFile) ReadAt(b []byte, off int64) (int, error) {
 	if err := f.d.rules.checkPower(); err != nil {
 		return 0, err
@@ -81,7 +81,7 @@ func (f *memFile) Sync() error {
 	case err != nil:
 		return fmt.Errorf("sync %s: %w", f.name, err)
 	}
-	if f.d.rules != nil && !f.d.rules.lieSync {
+	if !f.d.rules.lieSync {
 		for _, e := range n.pending {
 			n.synced = e.apply(n.synced)
 		}
