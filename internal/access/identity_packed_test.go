@@ -68,7 +68,7 @@ func openFleet(t *testing.T, size int) (*Authenticator, *Rules) {
 func TestAuthorCheckDoesNotAllocate(t *testing.T) {
 	const size = 2 * maxAuthors
 	logins, node := openFleet(t, size)
-	checker := NewRetainedAuthorChecker(logins, node)
+	checker := NewAuthorChecker(logins, node)
 	var authors []string
 	var topics [][]byte
 	for i := range size {

@@ -245,9 +245,9 @@ func (p *broadcastPass) start(*netpoll.Turn) {
 	}
 }
 
-// claimSubscribers fills batch with unvisited subscriptions and returns the filled part. The caller
+// takeSubscribers fills batch with unvisited subscriptions and returns the filled part. The caller
 // must hold a reference.
-func (p *broadcastPass) claimSubscribers(batch []*subscription) []*subscription {
+func (p *broadcastPass) takeSubscribers(batch []*subscription) []*subscription {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	n := 0

@@ -17,8 +17,8 @@ const (
 	inflightCost = 2  // a QoS 1 or 2 delivery
 	storeCost    = 12 // a QoS 1 or 2 delivery to a durable session
 	bytesPerUnit = 256
-	// maxClaim is the number of subscribers that a loop takes from a pass at a time.
-	maxClaim = 8
+	// maxPassBatch is the number of subscribers that a loop takes from a pass at a time.
+	maxPassBatch = 8
 )
 
 // broadcastScratch is a worker's reusable state for delivering broadcasts.
@@ -41,13 +41,13 @@ func (p *broadcastPass) RunStep(t *netpoll.Turn) (done bool) {
 	s := &w.broadcast
 	s.encoded = slices.Grow(s.encoded[:0], len(p.messages))[:len(p.messages)]
 	defer clear(s.encoded)
-	var batch [maxClaim]*subscription
+	var batch [maxPassBatch]*subscription
 	sent, cost := &w.stats.counts[BytesSent], netpoll.ConnCost+len(p.messages)+p.bytes/bytesPerUnit
 	for more := true; more && !done; more = t.Budget() > 0 {
-		want := min(max(1, t.Budget()/cost), maxClaim)
-		claimed := p.claimSubscribers(batch[:want])
-		done = len(claimed) < want
-		for _, sub := range claimed {
+		want := min(max(1, t.Budget()/cost), maxPassBatch)
+		taken := p.takeSubscribers(batch[:want])
+		done = len(taken) < want
+		for _, sub := range taken {
 			c, before := owner(sub), sent.Load()
 			c.mu.Lock()
 			w.advanceClient(c, p.b.broadcasts.list.Load(), p)

@@ -255,7 +255,7 @@ func (m *turnMeter) EndTurn() {
 
 // No turn serves more clients than its budget allows, however many an event concerns.
 func TestWorkPerTurnIsBounded(t *testing.T) {
-	const clients, limit = 400, netpoll.DefaultTurnBudget/netpoll.ConnCost + maxClaim
+	const clients, limit = 400, netpoll.DefaultTurnBudget/netpoll.ConnCost + maxPassBatch
 	for name, c := range map[string]struct {
 		counter Counter
 		event   func(r *rig, fleet []*peer)

@@ -19,7 +19,7 @@ import (
 //	durable_header.go     storing the session header
 //	durable_paging.go     reading queued messages back from disk
 //	publish_ack.go        acknowledgements that wait for the disk or for queues
-//	durable_qos2.go       exactly-once routing of QoS 2 messages through the outbox
+//	outbox.go             exactly-once routing of QoS 2 messages through the outbox
 //	shards_restore.go    restoring sessions
 //	shards_load.go       loading the sessions of a shard that is already served
 //

@@ -35,7 +35,7 @@ const (
 	stepReview
 	stepFindOwner
 	stepFlapping
-	stepClaim
+	stepRequestTakeover
 	stepTakeover
 	stepAttach
 )
@@ -71,8 +71,8 @@ func (h *handshake) runStep(w *Worker, step handshakeStep) error {
 		h.forwardToOwner(w)
 	case stepFlapping:
 		return h.checkFlapping(w)
-	case stepClaim: // can wait for the other nodes
-		h.claimFromPeers(w)
+	case stepRequestTakeover: // can wait for the other nodes
+		h.requestTakeover(w)
 	case stepTakeover: // can wait for the previous connection
 		return h.takeOver(w)
 	case stepAttach: // reviews again; can wait for a source, a commit or the previous will
@@ -195,9 +195,9 @@ type handshake struct {
 	// another node. Before local is set, the broker makes sure that no peer has a stored session
 	// for the client that must be discarded.
 	local bool
-	// claimed means that the peers have been asked to close their connections with this client
-	// identifier.
-	claimed bool
+	// requestedTakeover means that the peers have been asked to close their connections with this
+	// client identifier.
+	requestedTakeover bool
 
 	flappingChecked bool // checkFlapping has accepted the CONNECT
 	isNewSession    bool // see proxy.Connect.MarkNewSession

@@ -67,7 +67,7 @@ var handshakeWaits = map[string]func(*waitRig) (release func()){
 		r.hold("owner")
 		return func() { r.open(shard) }
 	},
-	"claim": func(r *waitRig) func() { return r.hold("claim") },
+	"takeover request": func(r *waitRig) func() { return r.hold("takeover request") },
 	"takeover": func(r *waitRig) func() {
 		r.dial(r.t, mqtt.V5, "camera", nil)
 		return r.hold("disconnect")
@@ -237,7 +237,7 @@ func (c *oneChallenge) Step([]byte) ([]byte, bool, error) {
 	return nil, c.steps == 2, nil
 }
 
-// hookedCluster answers claims and the search for an owner after a hook.
+// hookedCluster answers takeover requests and the search for an owner after a hook.
 type hookedCluster struct {
 	*downPeers
 	noWorkerPeers
@@ -247,9 +247,9 @@ type hookedCluster struct {
 
 func (c *hookedCluster) Worker(*Worker) WorkerPeers { return c }
 
-func (c *hookedCluster) Claim(_, _ string, _ bool, done func(bool)) bool {
+func (c *hookedCluster) RequestTakeover(_, _ string, _ bool, done func(bool)) bool {
 	go func() { // exits when the hook is released
-		c.r.hook("claim")
+		c.r.hook("takeover request")
 		done(false)
 	}()
 	return true

@@ -66,7 +66,7 @@ type Peers interface {
 	// result of WorkerPeers.Connected.
 	Disconnected(clientID string, number uint64)
 	// AnnounceUnprobed calls Broker.RecordUnprobedConnect on all nodes. A linked peer does that
-	// before it responds to a later claim.
+	// before it responds to a later takeover request.
 	AnnounceUnprobed(clientID, user string)
 	// ReportDisconnect tells the peers the version at which a connection with a retained will has
 	// ended, in case one of them has to publish that will.
@@ -194,15 +194,16 @@ type WorkerPeers interface {
 	// EndVacancy makes them wait again. It calls done, on any goroutine, once this node has caught
 	// up.
 	EndVacancy(done func())
-	// Claim asks the peers to close their connections for clientID, so that this node can accept
-	// the client. The user parameter is the client's username. Once the peers have responded, the
-	// callback runs, on any goroutine. The callback's contested argument is true if a peer keeps
-	// its connection open because that connection belongs to a different user. If there are no
-	// peers to contact, Claim returns false and does not run the callback.
+	// RequestTakeover asks the peers to close their connections for clientID, so that this node can
+	// accept the client. The user parameter is the client's username. Once the peers have
+	// responded, the callback runs, on any goroutine. The callback's contested argument is true if
+	// a peer keeps its connection open because that connection belongs to a different user. If
+	// there are no peers to contact, RequestTakeover returns false and does not run the callback.
 	//
 	// The durable parameter is true if the session will be durable and is owned by this node. In
-	// that case, Claim contacts the peers only if one of them may have claimed clientID.
-	Claim(clientID, user string, durable bool, done func(contested bool)) bool
+	// that case, RequestTakeover contacts the peers only if one of them may have taken over
+	// clientID.
+	RequestTakeover(clientID, user string, durable bool, done func(contested bool)) bool
 	// Connected reports that a client has connected to this node and returns a connection number. A
 	// later connection of the same client has a higher number, even if that connection is to
 	// another node. The will parameter, if not nil, is the will message that a peer publishes if

@@ -211,7 +211,13 @@ func (c *Connection) beginPublication(w *Worker, packet *mqtt.Publish) *Publicat
 // destination has received the message.
 func (c *Connection) accept(p *Publication, id uint16, capture QueueCapture) (session.PublishAck, error) {
 	w, m := p.w, p.m
-	n, err := c.publishOnce(p, id, capture)
+	var n int
+	var err error
+	if m.QoS == 2 && c.client.hasFlag(isDurable) {
+		n, err = c.publishExactlyOnce(p, id, capture)
+	} else {
+		n, err = p.publish()
+	}
 	if err != nil {
 		c.Log(slog.LevelWarn, "failed to retain message", "topic", string(m.Topic), "error", err)
 		if m.QoS > 0 {

@@ -236,7 +236,8 @@ func TestMemoryIsReclaimedFromAPublisher(t *testing.T) {
 	}
 }
 
-// The answer to a claim travels apart from the stream, and would let the owner publish the will.
+// The answer to a takeover request travels apart from the stream, and would let the owner publish
+// the will.
 func TestReleaseWaitsUntilTheOwnerHasTheDisconnect(t *testing.T) {
 	c := newProxiedClient(t)
 	loop := c.edge.sockets.findReplaced("camera", "").socket.Loop()

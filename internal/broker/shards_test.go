@@ -203,13 +203,13 @@ type noWorkerPeers struct{ all *downPeers }
 func (noWorkerPeers) Forward(_ *Publication, groups []*SharedGroup) (int, []*SharedGroup, uint64) {
 	return 0, groups, 0
 }
-func (noWorkerPeers) CountMembersWithRoom([]byte, SharedGroupKey) int { return 0 }
-func (noWorkerPeers) ForwardToMember(*Publication, SharedGroupKey)    {}
-func (noWorkerPeers) Claim(string, string, bool, func(bool)) bool     { return false }
-func (noWorkerPeers) HasSubscribers([]byte) bool                      { return false }
-func (noWorkerPeers) Pace()                                           {}
-func (noWorkerPeers) WhenKnown(func()) bool                           { return false }
-func (noWorkerPeers) EndTurn()                                        {}
+func (noWorkerPeers) CountMembersWithRoom([]byte, SharedGroupKey) int       { return 0 }
+func (noWorkerPeers) ForwardToMember(*Publication, SharedGroupKey)          {}
+func (noWorkerPeers) RequestTakeover(string, string, bool, func(bool)) bool { return false }
+func (noWorkerPeers) HasSubscribers([]byte) bool                            { return false }
+func (noWorkerPeers) Pace()                                                 {}
+func (noWorkerPeers) WhenKnown(func()) bool                                 { return false }
+func (noWorkerPeers) EndTurn()                                              {}
 
 // noRemoteOwners is a SessionOwners that finds no owner on any other node.
 type noRemoteOwners struct{}

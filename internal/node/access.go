@@ -123,7 +123,7 @@ func openAccess(cfg *config.Config, log *slog.Logger, o *options) (defaultAccess
 		return defaultAccess{}, err
 	}
 	c := defaultAccess{Authenticator: l, rules: new(access.Rules), listeners: newListenerLogins(cfg), hasExternal: o.access != nil, dialer: o.network}
-	c.authors = access.NewRetainedAuthorChecker(l, c.rules)
+	c.authors = access.NewAuthorChecker(l, c.rules)
 	if c.hasExternal {
 		o.access = &externalAccess{builtin: c, program: o.access, forwarded: o.forwarded}
 	} else {
@@ -136,7 +136,7 @@ func openAccess(cfg *config.Config, log *slog.Logger, o *options) (defaultAccess
 type defaultAccess struct {
 	*access.Authenticator
 	rules     *access.Rules
-	authors   *access.RetainedAuthorChecker
+	authors   *access.AuthorChecker
 	listeners *listenerLogins
 	// hasExternal reports whether an embedding program also authenticates clients.
 	hasExternal bool

@@ -39,7 +39,7 @@ type admission struct {
 
 	querying atomic.Bool
 
-	diskReserveUsed atomic.Int64 // in bytes; see ClaimDiskReserve
+	diskReserveUsed atomic.Int64 // in bytes; see UseDiskReserve
 	queriedAt       atomic.Int64 // time of the last capacity query to the leader, in milliseconds
 
 	mu struct {
@@ -206,7 +206,7 @@ func (p *Partition) RecordRejection(err error) {
 // the node is in a cluster.
 func (p *Partition) FencesOrigins() bool { return p.set.IsClustered() }
 
-// ProposeAdmitted proposes a batch that has passed CheckRoom or ClaimDiskReserve. The batch is
+// ProposeAdmitted proposes a batch that has passed CheckRoom or UseDiskReserve. The batch is
 // stored even if free disk space is low.
 func (p *Partition) ProposeAdmitted(batch []byte, to replog.Proposer) error {
 	return p.log.Propose(batch, true, to)
@@ -216,9 +216,9 @@ func (p *Partition) ProposeAdmitted(batch []byte, to replog.Proposer) error {
 // disk space is low.
 const diskReserveShare = 256 << 10
 
-// ClaimDiskReserve reports whether a batch of the given size in bytes may be stored although disk
+// UseDiskReserve reports whether a batch of the given size in bytes may be stored although disk
 // space is low. It is for messages that exist only in memory, and that no client would resend.
-func (p *Partition) ClaimDiskReserve(size int) bool {
+func (p *Partition) UseDiskReserve(size int) bool {
 	return p.admission.diskReserveUsed.Add(int64(size)) <= diskReserveShare
 }
 

@@ -10,7 +10,8 @@ import (
 )
 
 // A stream cursor outlives its session if the session's node crashes. In a cluster, the leader of a
-// queue's first partition deletes the cursors that no node has claimed in two successive sweeps.
+// queue's first partition deletes the cursors that no node has reported as in use in two successive
+// sweeps.
 
 // cursorSweepInterval is the minimum time between two sweeps.
 const cursorSweepInterval = 10 * time.Second
@@ -19,7 +20,7 @@ const cursorSweepInterval = 10 * time.Second
 // for the next sweep, by group ID.
 func (q *Queue) sweepCursors(suspects map[uint64]bool) map[uint64]bool {
 	next := map[uint64]bool{}
-	for _, g := range q.findUnclaimedCursors() {
+	for _, g := range q.findOrphanedCursors() {
 		if suspects[g.ID] {
 			q.deleteUnusedGroup(g.Name, "deleted a stream cursor whose session has ended")
 		} else {
@@ -37,9 +38,9 @@ func (q *Queue) DeleteUnusedCursor(name string) {
 	}
 }
 
-// findUnclaimedCursors returns the cursors of no session. It returns nil unless this node leads the
+// findOrphanedCursors returns the cursors of no session. It returns nil unless this node leads the
 // first partition, and knows all sessions of the cluster.
-func (q *Queue) findUnclaimedCursors() []partition.GroupInfo {
+func (q *Queue) findOrphanedCursors() []partition.GroupInfo {
 	first := q.Partitions[0]
 	if !first.Leads() {
 		return nil

@@ -256,7 +256,7 @@ func (p *Partition) storeLetter(m *partition.Message, now int64, done func(parti
 // proposeIntoReserve is like Propose, for a dead letter on a low disk. A message that cannot leave
 // its queue holds up the ones behind it, and consuming those may be the only way to free space.
 func (p *Partition) proposeIntoReserve(batch []byte, to replog.Proposer) error {
-	if !p.set.claimLetterReserve(int64(len(batch))) {
+	if !p.set.useLetterReserve(int64(len(batch))) {
 		return p.Propose(batch, to)
 	}
 	if err := p.checkBatch(batch); err != nil {
@@ -265,9 +265,9 @@ func (p *Partition) proposeIntoReserve(batch []byte, to replog.Proposer) error {
 	return p.ProposeAdmitted(batch, to)
 }
 
-// claimLetterReserve reports whether a dead letter of the given size in bytes may use the disk
+// useLetterReserve reports whether a dead letter of the given size in bytes may use the disk
 // reserve. Dead letters leave half of it to acknowledgements and deletions.
-func (qs *Set) claimLetterReserve(bytes int64) bool {
+func (qs *Set) useLetterReserve(bytes int64) bool {
 	log := qs.o.WAL
 	switch {
 	case log == nil || log.SpaceCritical() || bytes > log.MaxEssentialBytes()/2:

@@ -84,7 +84,7 @@ type Set struct {
 	startedAt int64 // node time when Open finished loading the catalog
 
 	letterBytes       atomic.Int64                  // the sum of Partition.letterBytes
-	letterReserveUsed atomic.Int64                  // bytes; see claimLetterReserve
+	letterReserveUsed atomic.Int64                  // bytes; see useLetterReserve
 	loadedShards      atomic.Pointer[func() uint64] // see UseSessions
 	subscribers       subscriberCounts
 

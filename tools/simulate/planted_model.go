@@ -51,7 +51,7 @@ var modelFaults = []plantedFault{
 		"if h.Type == mqtt.UNSUBACK {", "if !PLANTED && h.Type == mqtt.UNSUBACK {"},
 	{"an offline member keeps its unacknowledged messages", "internal/protocol/session/requeue.go",
 		"return ended || leased", "return ended || leased && !PLANTED"},
-	{"an outbox message ranks at the time of its routing", broker + "durable_qos2.go",
+	{"an outbox message ranks at the time of its routing", broker + "outbox.go",
 		"if !p.m.Retain || p.w.peers == nil", "if PLANTED || !p.m.Retain || p.w.peers == nil"},
 	{"a replaced connection is reattached", broker + "handshake_unprobed.go",
 		"r != nil && h.refusal == nil", "!PLANTED && r != nil && h.refusal == nil"},

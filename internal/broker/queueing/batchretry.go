@@ -108,7 +108,7 @@ func (w *worker) concludeOrdered(t *publishBatch) {
 	if t.shouldRetry() && !p.Queue().IsDeleted() {
 		t.recordRejection()
 		if errors.Is(t.outcome.Err, replog.ErrFull) && !t.admitted && !t.usesDiskReserve {
-			t.usesDiskReserve = p.ClaimDiskReserve(len(t.command))
+			t.usesDiskReserve = p.UseDiskReserve(len(t.command))
 		}
 		time.AfterFunc(batchRetryDelay, t.send) // fires once
 		return

@@ -39,7 +39,7 @@ type publishBatch struct {
 	closed      bool                    // an ordered batch accepts no more messages
 	// Encoded command of an ordered batch, set when it is first proposed.
 	command         []byte
-	usesDiskReserve bool // see queues.Partition.ClaimDiskReserve
+	usesDiskReserve bool // see queues.Partition.UseDiskReserve
 
 	admitted bool           // the messages have passed CheckRoom and cannot be rejected
 	reserved partition.Room // capacity that the messages have reserved in the partition

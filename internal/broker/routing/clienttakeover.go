@@ -13,11 +13,11 @@ import (
 )
 
 // A client identifier has at most one connection in the cluster. On CONNECT, the node first sends
-// its peers a claim for the identifier. Each peer either closes its own connection for that client,
-// or responds that the identifier belongs to another user. The node then announces the new
-// connection with a connection number, and any node that has a connection with a lower number
-// closes it. This second step covers peers that the claim did not reach. Most durable sessions need
-// no claim; see claimfilter.go.
+// its peers a takeover request for the identifier. Each peer either closes its own connection for
+// that client, or responds that the identifier belongs to another user. The node then announces the
+// new connection with a connection number, and any node that has a connection with a lower number
+// closes it. This second step covers peers that the takeover request did not reach. Most durable
+// sessions need no takeover request; see takeoverfilter.go.
 //
 // A connection number is a timestamp in microseconds. When a node sees a number that is ahead of
 // its own clock, it continues from that number. A later connection therefore gets the higher number
@@ -35,10 +35,10 @@ const (
 	// published if the client's node fails.
 	frameConnected       = 40
 	frameClientsComplete = 41 // all connected clients have been announced
-	frameClaim           = 42 // claim ID uvarint | client ID | username | sender's clock uvarint
-	// frameClaimed is the response to frameClaim. The body holds the claim ID as a uvarint,
-	// followed by one byte: 1 if another user holds the client ID, and 0 otherwise.
-	frameClaimed = 43
+	frameTakeoverRequest = 42 // request ID uvarint | client ID | username | sender's clock uvarint
+	// frameTakeoverResponse is the response to frameTakeoverRequest. The body holds the request ID
+	// as a uvarint, followed by one byte: 1 if another user holds the client ID, and 0 otherwise.
+	frameTakeoverResponse = 43
 	// frameEvict closes a connection because another user holds its client ID. The body is that
 	// of appendClient, and the number of that user's connection as a uvarint. The number is 0 in a
 	// response to a frameEvict.
@@ -46,9 +46,9 @@ const (
 	// frameUnprobed announces a connect that the owner of the client's session has not seen. The
 	// body is that of a frameConnected without a will, with the sender's clock as the number.
 	frameUnprobed = 53
-	// frameClaimFilter carries the Bloom filter of the sender's claims, which replaces the
-	// receiver's copy. See claimFilter.encodeBits for the body.
-	frameClaimFilter = 48
+	// frameTakeoverFilter carries the Bloom filter of the sender's takeover requests, which
+	// replaces the receiver's copy. See takeoverFilter.encodeBits for the body.
+	frameTakeoverFilter = 48
 )
 
 // connectionSequencer assigns connection numbers, which order connections across all nodes.
@@ -152,7 +152,7 @@ func (n *PeerNodes) announceClients(o *peerNode) {
 	o.out.sendFrame(frameClientsComplete, nil)
 }
 
-// handleClientFrame handles a frame from a peer about client connections or client ID claims.
+// handleClientFrame handles a frame from a peer about client connections or takeover requests.
 func (n *PeerNodes) handleClientFrame(o *peerNode, kind byte, r *frameReader) {
 	switch kind {
 	case frameConnected:
@@ -177,26 +177,26 @@ func (n *PeerNodes) handleClientFrame(o *peerNode, kind byte, r *frameReader) {
 		}
 	case frameClientsComplete:
 		n.wills.finishClientList(o)
-	case frameClaim:
+	case frameTakeoverRequest:
 		question, id, user, clock := r.Uvarint(), r.Text(), r.Text(), r.Uvarint()
 		if r.Bad {
 			return
 		}
-		if f := o.claimed.Load(); f != nil {
+		if f := o.takenOver.Load(); f != nil {
 			f.setBit(hashClientID(id))
 		}
 		n.wills.removeIfSameUser(id, user)
 		end := n.releases.begin(session.SenderOf(id), clock)
 		n.b.ReleaseClientID(id, user, func(contested bool) {
 			end()
-			o.out.sendFrame(frameClaimed, appendBool(binary.AppendUvarint(nil, question), contested))
+			o.out.sendFrame(frameTakeoverResponse, appendBool(binary.AppendUvarint(nil, question), contested))
 		})
-	case frameClaimed:
+	case frameTakeoverResponse:
 		if question, contested := r.Uvarint(), r.Byte() != 0; !r.Bad {
-			n.claims.recordResponse(o, question, contested)
+			n.takeovers.recordResponse(o, question, contested)
 		}
-	case frameClaimFilter:
-		o.claimed.Store(r.readClaimFilter())
+	case frameTakeoverFilter:
+		o.takenOver.Store(r.readTakeoverFilter())
 	case frameEvict:
 		if number, id, holder := r.Uvarint(), r.Text(), r.Uvarint(); holder != 0 && !r.Bad {
 			n.b.Evict(id, number, func() { o.sendEviction(id, holder, 0) })
@@ -210,74 +210,75 @@ func (n *peerNode) sendEviction(clientID string, number, holder uint64) {
 	n.out.sendFrame(frameEvict, binary.AppendUvarint(appendClient(nil, clientID, number), holder))
 }
 
-// claimTime is the maximum time that a CONNECT waits for linked peers to respond to a claim. If the
-// client is accepted without a response, any conflict is resolved later by connection number.
-const claimTime = time.Second
+// takeoverTimeout is the maximum time that a CONNECT waits for linked peers to respond to a
+// takeover request. If the client is accepted without a response, any conflict is resolved later by
+// connection number.
+const takeoverTimeout = time.Second
 
-// pendingClientIDClaims tracks the client ID claims that are waiting for responses from peers.
-type pendingClientIDClaims struct {
+// pendingTakeovers tracks the takeover requests that are waiting for responses from peers.
+type pendingTakeovers struct {
 	mu   sync.Mutex
-	last uint64                           // guarded by mu; most recent claim ID
-	open map[uint64]*pendingClientIDClaim // guarded by mu; keyed by claim ID
+	last uint64                      // guarded by mu; most recent request ID
+	open map[uint64]*pendingTakeover // guarded by mu; keyed by request ID
 }
 
-type pendingClientIDClaim struct {
+type pendingTakeover struct {
 	asked []*peerNode // peers that have not responded yet
 	done  func(contested bool)
 	timer *time.Timer
-	// If needsAll is set, the claim counts as contested when any peer fails to respond.
+	// If needsAll is set, the takeover request counts as contested when any peer fails to respond.
 	needsAll bool
 }
 
-// Claim implements broker.WorkerPeers.
-func (w *forwardingWorker) Claim(clientID, user string, durable bool, done func(contested bool)) bool {
-	if durable && !w.n.needsClaim(clientID) {
+// RequestTakeover implements broker.WorkerPeers.
+func (w *forwardingWorker) RequestTakeover(clientID, user string, durable bool, done func(contested bool)) bool {
+	if durable && !w.n.needsTakeoverRequest(clientID) {
 		return false
 	}
-	w.n.claimed.recordClaim(clientID)
+	w.n.takenOver.record(clientID)
 	var asked []*peerNode
 	clock := w.n.connects.next(w.n.self)
 	for _, o := range *w.n.all.Load() {
 		if o.isAwaited() {
 			asked = append(asked, o)
-		} else if o.out.linked.Load() { // its copy of the claim filter must stay complete
-			o.out.sendFrame(frameClaim, appendClaim(nil, 0, clientID, user, clock))
+		} else if o.out.linked.Load() { // its copy of the takeover filter must stay complete
+			o.out.sendFrame(frameTakeoverRequest, appendTakeoverRequest(nil, 0, clientID, user, clock))
 		}
 	}
 	if len(asked) == 0 {
 		return false
 	}
-	question := w.n.claims.begin(&pendingClientIDClaim{asked: slices.Clone(asked), done: done}, claimTime)
-	w.head = appendClaim(w.head[:0], question, clientID, user, clock)
+	question := w.n.takeovers.begin(&pendingTakeover{asked: slices.Clone(asked), done: done}, takeoverTimeout)
+	w.head = appendTakeoverRequest(w.head[:0], question, clientID, user, clock)
 	for _, o := range asked {
-		if s := o.out.add(frameClaim, w.head); s != nil {
+		if s := o.out.add(frameTakeoverRequest, w.head); s != nil {
 			w.touch(s)
 		} else {
-			w.n.claims.recordResponse(o, question, false) // the link has just closed
+			w.n.takeovers.recordResponse(o, question, false) // the link has just closed
 		}
 	}
 	return true
 }
 
-func appendClaim(b []byte, question uint64, clientID, user string, clock uint64) []byte {
+func appendTakeoverRequest(b []byte, question uint64, clientID, user string, clock uint64) []byte {
 	return binary.AppendUvarint(wire.AppendBytes(appendClient(b, clientID, question), user), clock)
 }
 
-// begin registers a claim and returns its ID. The claim's callback runs once: when all peers have
-// responded, when one contests the claim, or after the timeout.
-func (c *pendingClientIDClaims) begin(claim *pendingClientIDClaim, timeout time.Duration) uint64 {
+// begin registers a takeover request and returns its ID. Its callback runs once:
+// when all peers have responded, when one contests it, or after the timeout.
+func (c *pendingTakeovers) begin(request *pendingTakeover, timeout time.Duration) uint64 {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.open == nil {
-		c.open = map[uint64]*pendingClientIDClaim{}
+		c.open = map[uint64]*pendingTakeover{}
 	}
 	c.last++
 	question := c.last
-	c.open[question], claim.timer = claim, time.AfterFunc(timeout, func() { c.end(question, claim.needsAll) })
+	c.open[question], request.timer = request, time.AfterFunc(timeout, func() { c.end(question, request.needsAll) })
 	return question
 }
 
-func (c *pendingClientIDClaims) end(question uint64, contested bool) {
+func (c *pendingTakeovers) end(question uint64, contested bool) {
 	c.mu.Lock()
 	q := c.open[question]
 	delete(c.open, question)
@@ -288,9 +289,9 @@ func (c *pendingClientIDClaims) end(question uint64, contested bool) {
 	}
 }
 
-// recordResponse records a peer's response to a claim. The claim is complete once it is contested
-// or all peers have responded.
-func (c *pendingClientIDClaims) recordResponse(by *peerNode, question uint64, contested bool) {
+// recordResponse records a peer's response to a takeover request. The request is complete
+// once it is contested or all peers have responded.
+func (c *pendingTakeovers) recordResponse(by *peerNode, question uint64, contested bool) {
 	c.mu.Lock()
 	q := c.open[question]
 	if q != nil {
@@ -303,12 +304,13 @@ func (c *pendingClientIDClaims) recordResponse(by *peerNode, question uint64, co
 	}
 }
 
-// removePeer removes o from the peers whose responses the pending claims are waiting for.
-func (c *pendingClientIDClaims) removePeer(o *peerNode) {
+// removePeer removes o from the peers whose responses the pending takeover requests are waiting
+// for.
+func (c *pendingTakeovers) removePeer(o *peerNode) {
 	c.mu.Lock()
-	failed := map[uint64]bool{} // by claim ID
-	for question, claim := range c.open {
-		failed[question] = claim.needsAll && slices.Contains(claim.asked, o)
+	failed := map[uint64]bool{} // by request ID
+	for question, request := range c.open {
+		failed[question] = request.needsAll && slices.Contains(request.asked, o)
 	}
 	c.mu.Unlock()
 	for question, contested := range failed {

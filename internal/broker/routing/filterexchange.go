@@ -285,8 +285,8 @@ func (n *PeerNodes) sendDigests(to *peerNode, s *mesh.Stream) {
 		}
 		n.removeStaleFilters()
 		cleared = n.sendTombstones(to, cleared, n.connects.round())
-		if n.claimed.rebuildIfDue(time.Now(), n.b.EachNonDurable) {
-			n.claimed.sendFilter(*n.all.Load()...)
+		if n.takenOver.rebuildIfDue(time.Now(), n.b.EachNonDurable) {
+			n.takenOver.sendFilter(*n.all.Load()...)
 		}
 	}
 }

@@ -19,7 +19,7 @@
 //	sharedsubscription.go   choosing a node for a shared subscription message
 //	unassignedshare.go      retrying when the chosen node has no group member
 //	clienttakeover.go       one connection per client identifier in the cluster
-//	claimfilter.go          connecting a durable session without waiting for peers
+//	takeoverfilter.go       connecting a durable session without waiting for peers
 //	wills.go                will messages of clients whose node fails
 //	overload.go             lag of peers, and their parked connections
 //	vacancy.go              not waiting for a drained node without clients
@@ -101,8 +101,8 @@ type PeerNodes struct {
 	confirmedAliveAt atomic.Int64
 	living           atomic.Pointer[[]uint64] // nodes that are alive according to the catalog
 	wills            remoteWills
-	claims           pendingClientIDClaims
-	claimed          localClaims
+	takeovers        pendingTakeovers
+	takenOver        localTakeovers
 	copies           filterCopies
 
 	epoch       atomic.Uint64                     // see SetEpochs
@@ -141,9 +141,9 @@ type peerNode struct {
 	// link's goroutine.
 	lost uint64
 	peerFilterReport
-	// claimed holds the identifiers that the peer has claimed. It is nil until the peer has sent
-	// its claim filter on the current link.
-	claimed atomic.Pointer[claimFilter]
+	// takenOver holds the identifiers that the peer has taken over. It is nil until the peer has
+	// sent its takeover filter on the current link.
+	takenOver atomic.Pointer[takeoverFilter]
 	// The field settled is a connection number. The peer was declared dead, and another node has
 	// published the wills of the peer's connections up to this number. The field is 0 if that has
 	// never happened.
@@ -400,7 +400,7 @@ func (n *PeerNodes) Linked(number uint64, s *mesh.Stream) {
 	o.inbound.begin(s)
 	o.lag.Store(new(linkLag))
 	o.linkedAt.Store(n.connects.next(n.self))
-	o.greetingDeadline.Store(o.linkedAt.Load() + uint64(claimTime.Microseconds())<<nodeBits)
+	o.greetingDeadline.Store(o.linkedAt.Load() + uint64(takeoverTimeout.Microseconds())<<nodeBits)
 	o.out.link(s)
 	o.out.sendFrame(frameProcess, binary.AppendUvarint(binary.AppendUvarint(binary.AppendUvarint(nil, n.process), o.process), o.inbound.clean))
 	o.out.repeatFence()
@@ -412,7 +412,7 @@ func (n *PeerNodes) Linked(number uint64, s *mesh.Stream) {
 	go n.reportDiskState(s)      // exits when the link closes
 	n.announceClients(o)
 	go n.sendWatermarks(s) // exits when the link closes
-	n.claimed.sendFilter(o)
+	n.takenOver.sendFilter(o)
 	o.isPulling = false
 	o.owesDigest.Store(true)
 	n.beginRetainedSync(o)
@@ -436,7 +436,7 @@ func (n *PeerNodes) Lost(number uint64) {
 	o.caughtUp = 0
 	n.handleLinkLoss(o)
 	n.recordLinkLoss(o)
-	o.claimed.Store(nil)
+	o.takenOver.Store(nil)
 	n.copies.forgetPeer(number)
 	n.b.Unlinked(number)
 	n.b.SetLastAlive(number, n.wills.findLastAlive(o, n.NextConnectionNumber()))
@@ -533,7 +533,7 @@ func (n *PeerNodes) handleFrame(o *peerNode, kind byte, r *frameReader) {
 		n.handleDisconnectFrame(r)
 	case frameWill:
 		n.handleWillFrame(r)
-	case frameConnected, frameClientsComplete, frameClaim, frameClaimed, frameClaimFilter, frameEvict, frameUnprobed:
+	case frameConnected, frameClientsComplete, frameTakeoverRequest, frameTakeoverResponse, frameTakeoverFilter, frameEvict, frameUnprobed:
 		n.handleClientFrame(o, kind, r)
 	case frameReceived:
 		n.handleReceived(o, r.Uvarint())

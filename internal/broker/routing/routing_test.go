@@ -431,7 +431,7 @@ func TestMessageFromClosedOutboxIsStale(t *testing.T) {
 // not displace it afterwards.
 func TestSlowAnnouncementDoesNotDisplaceNewOwner(t *testing.T) {
 	s, previous := &newPeerNodes(slog.New(slog.DiscardHandler)).shards[0], &peerNode{number: 2}
-	if !s.applyFilterSet(previous, 1, 0, &frameReader{}) || !s.claim(2) {
+	if !s.applyFilterSet(previous, 1, 0, &frameReader{}) || !s.becomeSource(2) {
 		t.Fatal("an owner with the newest term was ignored")
 	}
 	s.phase = selfServing

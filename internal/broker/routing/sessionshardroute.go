@@ -139,7 +139,7 @@ func (n *PeerNodes) Opened(ctx context.Context, number int, term uint64) {
 	s := &n.shards[number]
 	served := make(chan struct{})
 	s.mu.Lock()
-	if !s.claim(term) {
+	if !s.becomeSource(term) {
 		s.mu.Unlock()
 		return // the shard already has a newer owner; the broker will detect that
 	}
@@ -153,10 +153,10 @@ func (n *PeerNodes) Opened(ctx context.Context, number int, term uint64) {
 	}
 }
 
-// claim records that the shard's filters come from this node as of the given Raft term, so that
-// announcements from earlier owners are ignored. It returns false if a peer has announced ownership
-// in a later term.
-func (s *sessionShardRoute) claim(term uint64) bool {
+// becomeSource records that the shard's filters come from this node as of the given Raft term, so
+// that announcements from earlier owners are ignored. It returns false if a peer has announced
+// ownership in a later term.
+func (s *sessionShardRoute) becomeSource(term uint64) bool {
 	s.filterMu.Lock()
 	defer s.filterMu.Unlock()
 	if s.filterSource != nil && s.term.Load() > term {

@@ -25,7 +25,8 @@ const (
 	frameWatermark    = 45
 	watermarkInterval = 100 * time.Millisecond
 	// watermarkLifetime is how long after its watermark a linked peer replaces no connection
-	// without this node's response. The peer first has to close the link or to wait for claimTime.
+	// without this node's response. The peer first has to close the link or to wait for
+	// takeoverTimeout.
 	watermarkLifetime = mesh.MinSilence
 	// recentWatermark is the age up to which a watermark is from after a pause of this process.
 	recentWatermark = 500 * time.Millisecond
@@ -80,9 +81,9 @@ func (n *PeerNodes) lastKnownOf(includes func(*peerNode) bool, now uint64, lifet
 	return now
 }
 
-// pendingReleases holds the clocks of the claims whose local connections are being closed, by the
-// client's message.Message.Sender. The claiming node may have stopped waiting for the response. It
-// is safe for concurrent use.
+// pendingReleases holds the clocks of the takeover requests whose local connections are being
+// closed, by the client's message.Message.Sender. The requesting node may have stopped waiting for
+// the response. It is safe for concurrent use.
 type pendingReleases struct {
 	count atomic.Int64 // len(since)
 
@@ -90,7 +91,8 @@ type pendingReleases struct {
 	since map[uint64]uint64
 }
 
-// begin adds a claim until end is called. It keeps an earlier claim for the same client.
+// begin adds a takeover request until end is called. It keeps an earlier takeover request for the
+// same client.
 func (p *pendingReleases) begin(sender, clock uint64) (end func()) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -110,12 +112,13 @@ func (p *pendingReleases) begin(sender, clock uint64) (end func()) {
 	}
 }
 
-// lastOwned is like lastKnown for the connection of one client, which a claim may have replaced.
+// lastOwned is like lastKnown for the connection of one client, which a takeover request may have
+// replaced.
 func (n *PeerNodes) lastOwned(sender, now uint64) uint64 {
 	return n.releases.bound(sender, n.lastKnown(now, watermarkLifetime))
 }
 
-// bound returns the clock of the sender's claim if there is one and it is below known.
+// bound returns the clock of the sender's takeover request if there is one and it is below known.
 func (p *pendingReleases) bound(sender, known uint64) uint64 {
 	if p.count.Load() > 0 {
 		p.mu.Lock()

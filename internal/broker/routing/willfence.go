@@ -66,7 +66,8 @@ func (n *PeerNodes) passWillFence(node uint64) *willFence {
 
 // beginWillFence starts a fence: it sends a new version to the live peers and asks them to confirm
 // it. It uses only frames that all protocol versions support. A frameConnected carries the version
-// as its connection number, and the response to a following frameClaim serves as the confirmation.
+// as its connection number, and the response to a following frameTakeoverRequest serves as the
+// confirmation.
 // Both frames name the empty client identifier, which no client has.
 func (n *PeerNodes) beginWillFence() *willFence {
 	f := &willFence{began: n.b.Now(), version: n.connects.next(n.self), nodes: *n.living.Load(), result: make(chan bool, 1)}
@@ -80,16 +81,16 @@ func (n *PeerNodes) beginWillFence() *willFence {
 		f.result <- true
 		return f
 	}
-	claim := &pendingClientIDClaim{asked: slices.Clone(asked), needsAll: true, done: func(failed bool) { f.result <- !failed }}
-	question := n.claims.begin(claim, fenceTime)
+	request := &pendingTakeover{asked: slices.Clone(asked), needsAll: true, done: func(failed bool) { f.result <- !failed }}
+	question := n.takeovers.begin(request, fenceTime)
 	for _, o := range asked {
 		announced := o.out.add(frameConnected, n.appendConnected(nil, "", "", f.version, nil))
-		claimed := o.out.add(frameClaim, appendClaim(nil, question, "", "", n.connects.next(n.self)))
-		if announced == nil || announced != claimed { // the link is down, or has just been replaced
-			n.claims.end(question, true)
+		requested := o.out.add(frameTakeoverRequest, appendTakeoverRequest(nil, question, "", "", n.connects.next(n.self)))
+		if announced == nil || announced != requested { // the link is down or was replaced
+			n.takeovers.end(question, true)
 			break
 		}
-		claimed.Flush()
+		requested.Flush()
 	}
 	return f
 }

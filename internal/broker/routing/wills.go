@@ -247,9 +247,9 @@ func (n *PeerNodes) processSeen(o *peerNode, process uint64) {
 }
 
 // recordLinkLoss records that the link to a peer has closed, and stops waiting for its responses to
-// claims.
+// takeover requests.
 func (n *PeerNodes) recordLinkLoss(o *peerNode) {
-	n.claims.removePeer(o)
+	n.takeovers.removePeer(o)
 	w := &n.wills
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -28,7 +28,7 @@ func TestNewestConnectionHasTheWill(t *testing.T) {
 		"has gone":                                      {func(w *remoteWills) { w.remove("c", 5) }, nil},
 		"had gone, and came back":                       {func(w *remoteWills) { w.remove("c", 4) }, []string{"c"}},
 		"is about to connect elsewhere":                 {func(w *remoteWills) { w.removeIfSameUser("c", "anna") }, nil},
-		"is claimed by another user":                    {func(w *remoteWills) { w.removeIfSameUser("c", "bob") }, []string{"c"}},
+		"is taken over by another user":                 {func(w *remoteWills) { w.removeIfSameUser("c", "bob") }, []string{"c"}},
 		"shares its ID with another user, who has come and gone": {func(w *remoteWills) {
 			w.recordConnection(b, "c", "bob", &remoteWill{number: 6, will: will("bob", "y")})
 			w.remove("c", 6)
@@ -98,22 +98,22 @@ func TestInheritedWillIsDeduplicated(t *testing.T) {
 }
 
 // A CONNECT waits for a response from every queried peer whose link is still up. It stops waiting
-// as soon as one peer contests the claim.
-func TestClaimIsAnsweredOnce(t *testing.T) {
+// as soon as one peer contests the takeover request.
+func TestTakeoverRequestIsAnsweredOnce(t *testing.T) {
 	a, b := &peerNode{number: 1}, &peerNode{number: 2}
 	for what, c := range map[string]struct {
-		does func(k *pendingClientIDClaims)
+		does func(k *pendingTakeovers)
 		want []bool
 	}{
-		"one has answered":            {func(k *pendingClientIDClaims) { k.recordResponse(a, 1, false) }, nil},
-		"both have":                   {func(k *pendingClientIDClaims) { k.recordResponse(a, 1, false); k.recordResponse(b, 1, false) }, []bool{false}},
-		"one refuses":                 {func(k *pendingClientIDClaims) { k.recordResponse(a, 1, true); k.recordResponse(b, 1, false) }, []bool{true}},
-		"one is lost":                 {func(k *pendingClientIDClaims) { k.recordResponse(a, 1, false); k.removePeer(b) }, []bool{false}},
-		"it is late, and one refuses": {func(k *pendingClientIDClaims) { k.end(1, false); k.recordResponse(a, 1, true) }, []bool{false}},
+		"one has answered":            {func(k *pendingTakeovers) { k.recordResponse(a, 1, false) }, nil},
+		"both have":                   {func(k *pendingTakeovers) { k.recordResponse(a, 1, false); k.recordResponse(b, 1, false) }, []bool{false}},
+		"one refuses":                 {func(k *pendingTakeovers) { k.recordResponse(a, 1, true); k.recordResponse(b, 1, false) }, []bool{true}},
+		"one is lost":                 {func(k *pendingTakeovers) { k.recordResponse(a, 1, false); k.removePeer(b) }, []bool{false}},
+		"it is late, and one refuses": {func(k *pendingTakeovers) { k.end(1, false); k.recordResponse(a, 1, true) }, []bool{false}},
 	} {
-		var k pendingClientIDClaims
-		answers := make(chan bool, 2) // a result may also arrive when the claim times out
-		k.begin(&pendingClientIDClaim{asked: []*peerNode{a, b}, done: func(contested bool) { answers <- contested }}, claimTime)
+		var k pendingTakeovers
+		answers := make(chan bool, 2) // a result may also arrive when the request times out
+		k.begin(&pendingTakeover{asked: []*peerNode{a, b}, done: func(contested bool) { answers <- contested }}, takeoverTimeout)
 		c.does(&k)
 		var got []bool
 		for len(answers) > 0 {

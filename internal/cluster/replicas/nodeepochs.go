@@ -27,7 +27,7 @@ type NodeEpoch struct {
 	Process uint64 `json:"process"` // identifies the node's process; differs for each start
 	Up      bool   `json:"up"`
 	// Successor is the node that publishes the will messages after this epoch has ended, and
-	// SuccessorProcess identifies that node's process. Both are 0 until a node claims the task.
+	// SuccessorProcess identifies that node's process. Both are 0 until a node takes the task.
 	Successor        uint64 `json:"heir,omitempty"`
 	SuccessorProcess uint64 `json:"heir_process,omitempty"`
 	// Settled is true once the will messages of the ended epoch have been published.
@@ -88,12 +88,12 @@ const (
 	// declared dead.
 	nodeDeathTimeout = 3 * time.Second
 	// These delays decide which node becomes the successor of a dead node. A node that has current
-	// state for the dead node's clients claims the role at once. A node with stale state waits
-	// staleStateClaimDelay, and a node with no state waits noStateClaimDelay. The node with the
-	// most recent state therefore claims the role first, and a successor is found even if no node
-	// has the state.
-	noStateClaimDelay    = 3 * time.Second
-	staleStateClaimDelay = 300 * time.Millisecond
+	// state for the dead node's clients takes the role at once. A node with stale state waits
+	// staleStateSuccessionDelay, and a node with no state waits noStateSuccessionDelay. The node
+	// with the most recent state therefore takes the role first, and a successor is found even if
+	// no node has the state.
+	noStateSuccessionDelay    = 3 * time.Second
+	staleStateSuccessionDelay = 300 * time.Millisecond
 	// candidateTimeout is how long a node may be out of contact and still count as a possible
 	// successor of a dead node.
 	candidateTimeout = 2 * time.Second
@@ -171,7 +171,7 @@ func (e *nodeEpochTracker) run() {
 				// also end that epoch, but only after it has replayed its log.
 				e.end(node, is)
 			case !is.Up && !is.Settled:
-				e.claimOrSettle(node, is)
+				e.succeedOrSettle(node, is)
 			}
 		}
 		select {
@@ -335,11 +335,11 @@ func (e *nodeEpochTracker) advanceOwnEpoch() {
 	}
 }
 
-// claimOrSettle handles an epoch that has ended. If this node is the epoch's successor, it
+// succeedOrSettle handles an epoch that has ended. If this node is the epoch's successor, it
 // publishes the will messages and marks the epoch settled. If the epoch has no live successor, this
-// node claims that role. It may wait before claiming, so that a node with more recent client state
-// can claim first; see noStateClaimDelay.
-func (e *nodeEpochTracker) claimOrSettle(node uint64, is NodeEpoch) {
+// node takes that role. It may wait first, so that a node with more recent client state
+// can take it; see noStateSuccessionDelay.
+func (e *nodeEpochTracker) succeedOrSettle(node uint64, is NodeEpoch) {
 	if is.Successor == e.self && is.SuccessorProcess == e.process {
 		settled := is
 		settled.Last, settled.Settled = e.controller.o.Successor.SettleNode(node, is.Process)
@@ -355,20 +355,20 @@ func (e *nodeEpochTracker) claimOrSettle(node uint64, is NodeEpoch) {
 	if successor := e.all[is.Successor]; successor.Up && successor.Process == is.SuccessorProcess {
 		return
 	}
-	timeout := noStateClaimDelay
+	timeout := noStateSuccessionDelay
 	switch now, once := e.controller.o.Successor.HasClientState(node, is.Process); {
 	case now, !e.hasOtherCandidates(node):
 		timeout = 0
 	case once:
-		timeout = staleStateClaimDelay
+		timeout = staleStateSuccessionDelay
 	}
 	// The delay starts again when a successor's own epoch ends.
 	if time.Since(e.since[node]) < timeout || time.Since(e.since[is.Successor]) < timeout {
 		return
 	}
-	claimed := is
-	claimed.Successor, claimed.SuccessorProcess = e.self, e.process
-	e.set(node, is, claimed)
+	taken := is
+	taken.Successor, taken.SuccessorProcess = e.self, e.process
+	e.set(node, is, taken)
 }
 
 // hasOtherCandidates reports whether another live node could become the successor of the dead node.

@@ -51,7 +51,7 @@ func decodeAuthor(author string) (a *retainedAuthor, ok bool) {
 	return a, ok
 }
 
-// Author encodes a client for a RetainedAuthorChecker. The will parameter is true if the result is
+// Author encodes a client for an AuthorChecker. The will parameter is true if the result is
 // stored with a will message. For other messages, Author returns "" if the client is exempt from
 // ACL checks.
 func (i *ClientIdentity) Author(will bool) string {
@@ -122,9 +122,10 @@ func (i *ClientIdentity) IsExempt() bool {
 	return len(i.Rules) > 0 && i.Rules[0].AllowsEveryPublish()
 }
 
-// RetainedAuthorChecker checks whether the author of a retained message may still publish it under
-// the current users and ACL rules. It is safe for concurrent use.
-type RetainedAuthorChecker struct {
+// AuthorChecker checks whether the author of a stored message may still publish it under the
+// current users and ACL rules. The message is a retained message, a will, or in a group's backlog.
+// It is safe for concurrent use.
+type AuthorChecker struct {
 	logins *Authenticator
 	rules  *Rules
 
@@ -136,17 +137,17 @@ type RetainedAuthorChecker struct {
 	seen map[string]authorRules
 }
 
-// maxAuthors is the maximum number of authors that a RetainedAuthorChecker caches.
+// maxAuthors is the maximum number of authors that an AuthorChecker caches.
 const maxAuthors = 4096
 
-// NewRetainedAuthorChecker returns a checker that uses a node's users and ACL rules.
-func NewRetainedAuthorChecker(l *Authenticator, r *Rules) *RetainedAuthorChecker {
-	return &RetainedAuthorChecker{logins: l, rules: r}
+// NewAuthorChecker returns a checker that uses a node's users and ACL rules.
+func NewAuthorChecker(l *Authenticator, r *Rules) *AuthorChecker {
+	return &AuthorChecker{logins: l, rules: r}
 }
 
 // CanPublish reports whether an author, as encoded by ClientIdentity.Author, is currently allowed
 // to publish the message.
-func (a *RetainedAuthorChecker) CanPublish(who string, topic []byte, qos byte, retain bool) bool {
+func (a *AuthorChecker) CanPublish(who string, topic []byte, qos byte, retain bool) bool {
 	users, set, settings := a.logins.passwords.users.Load(), a.rules.current.Load(), a.logins.current.Load()
 	if settings.sources == nil {
 		if isAllowed, ok := checkDirectly(who, users, set, topic, qos, retain); ok {

@@ -58,7 +58,7 @@ func (h *handshake) checkFlapping(w *Worker) error {
 	if !b.Access.flapping.IsEnabled() || h.flappingChecked || h.reattach != nil {
 		return nil
 	}
-	h.flappingChecked = true // a takeover can remove the session and then claim the ID again
+	h.flappingChecked = true // a takeover can remove the session and then request the ID again
 	refused := b.Access.flapping.IsRefused(w.turn.Now(), h.id(), h.loginUser(), h.c.conn.RemoteAddr())
 	if !refused || b.isOwnClient(h.id()) || b.clients.find(h.id()) != nil {
 		return nil
@@ -66,16 +66,16 @@ func (h *handshake) checkFlapping(w *Worker) error {
 	return ban.ErrFlapping
 }
 
-// claimFromPeers asks the peers to close their connections with the same client identifier, and
+// requestTakeover asks the peers to close their connections with the same client identifier, and
 // waits until they respond. There is no need to wait if the identifier is server-assigned or
-// already claimed, or no peer can be using it.
-func (h *handshake) claimFromPeers(w *Worker) {
+// already requested, or no peer can be using it.
+func (h *handshake) requestTakeover(w *Worker) {
 	c := h.c
 	if h.isUnprobed { // only now, because a refused CONNECT replaces nothing
 		h.isUnprobed = false
 		w.b.peers.AnnounceUnprobed(h.id(), h.loginUser())
 	}
-	if w.peers == nil || h.claimed || h.hasNewID() || h.reattach != nil {
+	if w.peers == nil || h.requestedTakeover || h.hasNewID() || h.reattach != nil {
 		return
 	}
 	answered := func(contested bool) {
@@ -85,13 +85,14 @@ func (h *handshake) claimFromPeers(w *Worker) {
 			c.resumeHandshake(nil)
 		}
 	}
-	// For a durable session, Claim skips asking the peers if none of them is known to have claimed
-	// the identifier. That shortcut is not safe for an identifier with insight.AssignedPrefix,
-	// because a peer that assigns an identifier does not claim it.
+	// For a durable session, RequestTakeover skips asking the peers if none of them is known to
+	// have taken over the identifier. That shortcut is not safe for an identifier with
+	// insight.AssignedPrefix, because a peer that assigns an identifier sends no takeover request
+	// for it.
 	durable := c.b.Shards.owners != nil && c.b.limits.Load().Session.ExpiryOf(h.packet) > 0 && !h.looksAssigned()
 	w.b.sockets.release(h.id(), h.loginUser(), func() {})
-	h.claimed = w.peers.Claim(h.id(), h.loginUser(), durable && !w.b.mayPublishElsewhere(h.id()), answered)
-	if h.claimed {
+	h.requestedTakeover = w.peers.RequestTakeover(h.id(), h.loginUser(), durable && !w.b.mayPublishElsewhere(h.id()), answered)
+	if h.requestedTakeover {
 		h.wait(stepReview) // no race: the answer runs on this event loop, after this handler
 	}
 }
