@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/millrace-mq/millrace/internal/access"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/mqtt"
 )
@@ -135,5 +136,25 @@ func TestAccessRefusesSubscribe(t *testing.T) {
 	}
 	if n := r.router.Counts().Subscriptions; n != 1 {
 		t.Errorf("%d subscriptions in the router, want 1", n)
+	}
+}
+
+// passwordGuard is like guard, and reports that the password file has authenticated the client.
+type passwordGuard struct{ guard }
+
+func (g passwordGuard) Connect(ctx context.Context, p *ClientIdentity, password []byte) (Rights, error) {
+	p.Method = access.ByPassword
+	return g.guard.Connect(ctx, p, password)
+}
+
+// A full identity would take several hundred bytes for each device of a fleet.
+func TestPasswordIdentityStaysPacked(t *testing.T) {
+	r := newRig(t, func(o *Options) { o.Access = passwordGuard{} })
+	r.dial(t, mqtt.V5, "camera", as("anna", "open")).publish(mqtt.Publish{Topic: []byte("a"), QoS: 1, PacketID: 1})
+	c := r.clients.find("camera")
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if kept := c.readRare().keptIdentity; kept.full != nil || kept.packed == "" || kept.unpack().User != "anna" {
+		t.Errorf("the client keeps the identity %+v", kept)
 	}
 }
