@@ -250,6 +250,7 @@ func TestRegressionSeeds(t *testing.T) {
 		"a buffered message overtakes repeated ones":          60001413,
 		"a status waits for a shard through a restart":        70001033,
 		"a node resends a message from before a subscription": 81470072,
+		"a wait for disk space stops the simulated clock":     64000099,
 		"an isolated node is rebuilt":                         81470063,
 	} {
 		t.Run(name, func(t *testing.T) { checkKnownSeed(t, seed) })
