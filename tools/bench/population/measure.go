@@ -46,9 +46,11 @@ type probeResult struct {
 }
 
 type nodeResult struct {
-	Name       string          `json:"name"`
-	CPU        float64         `json:"cpu_seconds"`
-	Resident   int64           `json:"resident_bytes"`
+	Name     string  `json:"name"`
+	CPU      float64 `json:"cpu_seconds"`
+	Resident int64   `json:"resident_bytes"`
+	DiskUsed int64   `json:"disk_used_bytes"`
+	traffic
 	Goroutines []goroutineTime `json:"goroutines,omitempty"`
 }
 
@@ -65,8 +67,9 @@ func (b *benchmark) measure(ctx context.Context, s step) (*result, error) {
 	}
 	log.Print("step ", s.name)
 	before := map[*os.Process]time.Duration{}
+	trafficBefore := map[*os.Process]traffic{}
 	for _, n := range b.runningNodes() {
-		before[n.process] = n.usage().CPU
+		before[n.process], trafficBefore[n.process] = n.usage().CPU, n.readTraffic(ctx)
 	}
 	awaitProfiles := b.startProfiles(ctx, s)
 	began := time.Now()
@@ -81,7 +84,7 @@ func (b *benchmark) measure(ctx context.Context, s step) (*result, error) {
 	for _, n := range b.nodes {
 		if n.running() {
 			u := n.usage()
-			r.Nodes = append(r.Nodes, nodeResult{n.name, (u.CPU - before[n.process]).Seconds(), u.RSS, nil})
+			r.Nodes = append(r.Nodes, nodeResult{Name: n.name, CPU: (u.CPU - before[n.process]).Seconds(), Resident: u.RSS})
 		} else if n.process != nil {
 			return nil, fmt.Errorf("node %s exited unexpectedly (-dir keeps its log)", n.name)
 		}
@@ -93,6 +96,10 @@ func (b *benchmark) measure(ctx context.Context, s step) (*result, error) {
 	if b.fleet != nil {
 		r.Multiplexed = b.fleet.online.Load()
 		r.Overdue = b.fleet.countOverdue()
+	}
+	for i := range r.Nodes {
+		n := b.nodes[slices.IndexFunc(b.nodes, func(n *node) bool { return n.name == r.Nodes[i].Name })]
+		r.Nodes[i].traffic, r.Nodes[i].DiskUsed = n.readTraffic(ctx).since(trafficBefore[n.process]), n.measureDisk()
 	}
 	profiles := awaitProfiles()
 	for i := range r.Nodes {
@@ -118,6 +125,7 @@ func (r *result) print(format string) error {
 	}
 	for _, n := range r.Nodes {
 		fmt.Fprintf(&b, "\n  %-16s %.1f s CPU time, %d MiB resident", n.Name, n.CPU, n.Resident>>20)
+		fmt.Fprintf(&b, ", %d MiB on disk; wrote %.0f MB to the log in %.0f syncs; sent %.0f MB to peers", n.DiskUsed>>20, n.LogBytes/1e6, n.Syncs, n.PeerBytes/1e6)
 		for _, g := range n.Goroutines {
 			fmt.Fprintf(&b, "\n    %6.2f s  %s", g.CPU, g.Function)
 		}

@@ -1,8 +1,8 @@
 // Command sizing measures the memory and CPU cost of clients, subscriptions and messages, on single
 // nodes and in clusters. It validates the resulting model against a cluster of a different size,
-// then writes tables to docs/operations/sizing.md and charts to docs/images:
+// then writes tables to docs/benchmarks/README.md and charts to docs/images:
 //
-//	go run ./tools/bench/sizing -binary bin/millrace -doc docs/operations/sizing.md
+//	go run ./tools/bench/sizing -binary bin/millrace -doc docs/benchmarks/README.md
 //
 // With -before, it only compares the CPU cost per message of two builds on three nodes.
 package main
@@ -83,7 +83,7 @@ func run(ctx context.Context, o *options, doc string) error {
 		return err
 	}
 	for name, plot := range r.charts() {
-		if err := os.WriteFile(filepath.Join(filepath.Dir(doc), "images", name), []byte(plot.SVG()), 0o644); err != nil {
+		if err := os.WriteFile(filepath.Join(filepath.Dir(doc), "..", "images", name), []byte(plot.SVG()), 0o644); err != nil {
 			return err
 		}
 	}

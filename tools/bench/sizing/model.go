@@ -53,25 +53,6 @@ func (m *model) predict(t *mixture) (memory, message float64) {
 	return memory, at(0) + (at(100)-at(0))*float64(t.remotePercent)/100
 }
 
-// socket is the kernel memory in bytes for one end of an idle connection. It was measured with
-// half a million clients.
-const socket = 4 << 10
-
-// memoryInUse returns the estimated memory use of each node in bytes, for a total number of
-// clients. It assumes that one node is down.
-func (m *model) memoryInUse(clients float64, nodes int) float64 {
-	own := clients / float64(nodes-1)
-	return m.base + own*(m.client+socket) + (clients-own)*m.remoteSubscription
-}
-
-// recommendedMemory returns the bytes to provision on each node. It doubles the heap size, because
-// the heap can grow that much between garbage collections. The kernel's socket memory is counted
-// once.
-func (m *model) recommendedMemory(clients float64, nodes int) float64 {
-	own := clients / float64(nodes-1)
-	return 2*(m.memoryInUse(clients, nodes)-own*socket) + own*socket
-}
-
 // machine returns a description of the CPU and the Millrace version used for the measurements.
 func machine(binary string) string {
 	name := "an unknown CPU model"
