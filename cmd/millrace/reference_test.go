@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 )
 
 //go:generate go test -run ^TestReferenceIsCurrent$ -update
@@ -29,12 +30,10 @@ millrace completion bash > millrace.bash  # shell completion; also for zsh, fish
 ` + "```" + `
 
 For the settings of the broker, see the [configuration reference](configuration.md).
-
-## Commands
-
-| Command | Description |
-| --- | --- |
 `
+
+// minShared is the number of commands from which a flag is listed once, under "Shared flags".
+const minShared = 10
 
 // visibleCommands returns the descendants of c that appear in the help, each before its
 // subcommands.
@@ -59,6 +58,10 @@ func cliReference() string {
 	}
 	page.WriteString(referenceIntro)
 	commands := visibleCommands(rootCommand())
+	shared := findSharedFlags(commands)
+	page.WriteString("\n## Shared flags\n\nMany commands have these flags. Each command below lists the ones that it accepts.\n")
+	block("", "text", shared.FlagUsagesWrapped(110))
+	page.WriteString("\n## Commands\n\n| Command | Description |\n| --- | --- |\n")
 	for _, c := range commands {
 		fmt.Fprintf(&page, "| [`%s`](#%s) | %s |\n", c.CommandPath(), strings.ReplaceAll(c.CommandPath(), " ", "-"), c.Short)
 	}
@@ -73,9 +76,51 @@ func cliReference() string {
 		}
 		block("", "text", usage+"\n\n"+c.Long)
 		block("Examples:\n\n", "sh", strings.ReplaceAll("\n"+c.Example, "\n  ", "\n")[1:])
-		block("Flags:\n\n", "text", c.LocalFlags().FlagUsagesWrapped(110)+c.InheritedFlags().FlagUsagesWrapped(110))
+		own := pflag.NewFlagSet("", pflag.PanicOnError)
+		var names []string
+		for _, f := range listFlags(c) {
+			if s := shared.Lookup(f.Name); s != nil && describeFlag(s) == describeFlag(f) {
+				names = append(names, "`--"+f.Name+"`")
+			} else {
+				own.AddFlag(f)
+			}
+		}
+		block("Flags:\n\n", "text", own.FlagUsagesWrapped(110))
+		if len(names) > 0 {
+			fmt.Fprintf(&page, "\n[Shared flags](#shared-flags): %s\n", strings.Join(names, ", "))
+		}
 	}
 	return page.String()
+}
+
+// listFlags returns the flags in a command's help.
+func listFlags(c *cobra.Command) (all []*pflag.Flag) {
+	add := func(f *pflag.Flag) {
+		if !f.Hidden {
+			all = append(all, f)
+		}
+	}
+	c.LocalFlags().VisitAll(add)
+	c.InheritedFlags().VisitAll(add)
+	return all
+}
+
+// describeFlag returns a string that is equal for flags with the same help.
+func describeFlag(f *pflag.Flag) string {
+	return fmt.Sprintln(f.Name, f.Shorthand, f.Usage, f.DefValue)
+}
+
+// findSharedFlags returns the flags that at least minShared commands have with the same help.
+func findSharedFlags(commands []*cobra.Command) *pflag.FlagSet {
+	shared, counts := pflag.NewFlagSet("", pflag.PanicOnError), map[string]int{}
+	for _, c := range commands {
+		for _, f := range listFlags(c) {
+			if counts[describeFlag(f)]++; counts[describeFlag(f)] == minShared && shared.Lookup(f.Name) == nil {
+				shared.AddFlag(f)
+			}
+		}
+	}
+	return shared
 }
 
 // docs/reference/cli.md matches the command tree.
