@@ -93,7 +93,9 @@ func (a *configChangeCommand) apply(c *cobra.Command) error {
 			return err
 		}
 	}
-	// The answer holds only for the version and the losses that were previewed.
+	// The user has confirmed only what the preview showed. The node must reject the change if the
+	// version has changed since, or if there are losses although the preview had none, unless --yes
+	// was given.
 	a.change.Version, a.change.ConfirmRisks, a.change.Confirm = &preview.Previous, true, a.isConfirmed || len(preview.Losses) > 0
 	var result admin.ConfigResult
 	if err := a.call(a.ctx, http.MethodPost, configPath, &a.change, &result); err != nil {
@@ -141,8 +143,8 @@ func describeChange(c *config.Change) string {
 	return printable(line)
 }
 
-// readFile makes the change replace all cluster settings with those of a configuration file.
-// Without one, the node reads its own.
+// readFile makes the change replace all cluster settings with those of the configuration file in
+// args. If args is empty, the node reads its own configuration instead.
 func (a *configChangeCommand) readFile(args []string) error {
 	if len(args) == 0 {
 		a.change.Own = true
@@ -296,7 +298,7 @@ func configHistoryCommand() *cobra.Command {
 	})
 }
 
-// summarizeChanges names the first keys.
+// summarizeChanges lists the keys of the first two changes, and counts the others.
 func summarizeChanges(all []config.Change) string {
 	const maxKeys = 2
 	var keys []string

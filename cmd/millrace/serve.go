@@ -77,7 +77,9 @@ func serve(ctx context.Context, load func() (*config.Config, error), errs io.Wri
 	if err != nil {
 		return err
 	}
-	_ = os.Unsetenv("PGSERVICE") // the one variable that pgurl.Parse cannot override
+	// The PostgreSQL driver fails if PGSERVICE names an unknown service. It is the only environment
+	// variable that pgurl.Parse cannot override.
+	_ = os.Unsetenv("PGSERVICE")
 	node.Version = versionText()
 	logs, err := logging.New(errs, conf.Log.Level, conf.Log.Format)
 	if err != nil {

@@ -61,7 +61,7 @@ type jwtAuth struct {
 	parser *jwt.Parser
 	log    *slog.Logger
 
-	isUnavailable bool // it has no keys
+	isUnavailable bool // the keys could not be loaded; see replaceUnavailableJWT
 
 	keyFile string // contents of the file that o.Keys names, if any
 	// generation differs between jwtAuth values, and changes when a key is withdrawn from a remote

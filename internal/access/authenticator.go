@@ -149,7 +149,8 @@ func (aut *Authenticator) Close() {
 	aut.current.Load().stopUnused(nil)
 }
 
-// setLongLived reports the size of the users, in bytes, to memory.AddLongLived.
+// setLongLived records the memory size of the user table, in bytes, and reports the difference from
+// the previous size to memory.AddLongLived.
 func (aut *Authenticator) setLongLived(size int) {
 	memory.AddLongLived(int64(size) - aut.longLived.Swap(int64(size)))
 }

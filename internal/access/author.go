@@ -181,8 +181,8 @@ func (a *AuthorChecker) CanPublish(who string, topic []byte, qos byte, retain bo
 }
 
 // checkDirectly implements CanPublish for a packed author without a lock, a cache or an allocation,
-// so its cost does not depend on the number of authors. It follows rulesForAuthor. ok is false if
-// that must decide instead.
+// so its cost does not depend on the number of authors. Its logic must match rulesForAuthor. ok is
+// false if it cannot decide, and the caller must then use rulesForAuthor.
 func checkDirectly(author string, table *users.Table, set *rules.Set, topic []byte, qos byte, retain bool) (isAllowed, ok bool) {
 	c, ok := unpackAuthor(author, make([]string, 0, listSpace))
 	if !ok || set == nil || author[0]&authorIsSuperuser != 0 {

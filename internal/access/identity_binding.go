@@ -252,7 +252,8 @@ func (aut *Authenticator) MayHaveTenant(p *ClientIdentity) bool {
 
 // warnAboutLostTenants logs the users that have a tenant in old, but none in next.
 func (aut *Authenticator) warnAboutLostTenants(old, next *users.Table) {
-	if old == nil || old.HasSameTexts(next) { // only the API has changed it
+	// Nothing is checked if the password file is the same and only the admin API has changed users.
+	if old == nil || old.HasSameTexts(next) {
 		return
 	}
 	old.Scan(func(before *users.User) bool {

@@ -28,8 +28,8 @@ import (
 // The author is followed by loginSize bytes that are never stored.
 type PackedIdentity string
 
-// Bits in the first byte of a packed author. The byte differs from that of a JSON object, and of
-// a message.PurgeMark.
+// Bits in the first byte of a packed author. That byte never equals the first byte of a JSON object
+// or of a message.PurgeMark, so it identifies the format.
 const (
 	authorIsPacked = 1 << iota
 	authorHasPassword
@@ -99,9 +99,10 @@ func (i *ClientIdentity) appendPacked(dst []byte) []byte {
 	return binary.BigEndian.AppendUint32(dst, uint32(omitted))
 }
 
-// Pack returns the packed form of an identity, or "" if Unpack could not restore all of it. That
-// holds for any method other than the password file, and for a client with a certificate. If rights
-// is the client's *Rights, the result shares their memory.
+// Pack returns the packed form of an identity, or "" if Unpack could not restore all of it. That is
+// the case for any method other than the password file, and for a client with a certificate. If
+// rights is the client's *Rights and holds the same packed identity, Pack returns that string
+// instead of a copy.
 func (i *ClientIdentity) Pack(rights any) PackedIdentity {
 	tcp, _ := i.Remote.(*net.TCPAddr)
 	hasPlainAddress := i.Remote == nil || tcp != nil && tcp.IP != nil && tcp.Zone == ""
@@ -156,7 +157,8 @@ func isPackedAuthor(author string) bool {
 	return author != "" && author[0] < authorBitsEnd && author[0]&authorIsPacked != 0
 }
 
-// listSpace is the number of groups and names that the callers of unpackAuthor have space for.
+// listSpace is the capacity of the slice that callers pass to unpackAuthor. An author with up to
+// this many groups and certificate names is decoded without allocating.
 const listSpace = 4
 
 // unpackAuthor decodes a packed author. The strings of the result point into it, and the lists are

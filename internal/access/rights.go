@@ -89,14 +89,16 @@ func (i *ClientIdentity) certificateNames() (names []string) {
 // broker.Rights.
 type Rights struct {
 	rules *Rules
-	// Either packed or client describes the client. Only the author in packed is valid.
+	// Either packed or client describes the client. Only the author part of packed is used. It is
+	// also set for identities that PackedIdentity.Unpack could not restore completely.
 	packed PackedIdentity
 	client *rules.Client
 	// cached stays nil for a packed client that only subscribes and publishes, as most devices do.
 	cached atomic.Pointer[cachedClientRules]
 }
 
-// rulesClient returns the client. It allocates if that is packed.
+// rulesClient returns the client in the form that package rules needs. It allocates if only
+// r.packed is set.
 func (r *Rights) rulesClient() *rules.Client {
 	if r.client != nil {
 		return r.client

@@ -125,8 +125,10 @@ func (c *answerCache) resize(size int) {
 // remote limits, shares and caches the requests to one external source, and tracks its failures. It
 // is safe for concurrent use.
 type remote struct {
-	setting     string // names the source in errors, metrics and alarms
-	salt        string // keeps its keys apart from those of other sources and earlier settings
+	setting string // names the source in errors, metrics and alarms
+	// salt keeps the cache keys of this source apart from those of other sources, and from those of
+	// its own earlier settings.
+	salt        string
 	cache       *answerCache
 	timeout     time.Duration
 	unavailable error // if it is not nil, every request fails with it

@@ -14,10 +14,10 @@ import (
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// A feature whose secret or file is missing stays in its place in the chain, and fails like a
-// service that is down. Omitting it would pass its clients to a later method, or admit them as
-// anonymous. If a file only has invalid content, as during a copy, the feature keeps what it has
-// read before.
+// An authentication or authorization feature whose secret or file is missing stays in its place in
+// the chain of methods, and fails like a service that is down. Omitting it would pass its clients
+// to a later method, or admit them as anonymous. If a file exists but has invalid content, for
+// example while it is being copied, the feature keeps what it has read before.
 
 const (
 	loginScope         = atLogin | ofPassword
@@ -43,7 +43,9 @@ func (o LoginOptions) FindUnavailable() map[string]error {
 	check(config.FeaturePostgreSQL, func() (any, error) { return openDatabase(o.PostgreSQL, cache, nil) })
 	check(config.FeatureJWT, func() (any, error) {
 		isRemote := strings.HasPrefix(o.Token.Keys, "https://") || strings.HasPrefix(o.Token.Keys, "http://")
-		if o.Token.Secret == "" && (o.Token.Keys == "" || isRemote) { // keys are not fetched
+		// Without a secret or a key file, there is nothing to read. This check does not fetch
+		// remote keys.
+		if o.Token.Secret == "" && (o.Token.Keys == "" || isRemote) {
 			return nil, nil
 		}
 		return newJWTAuth(o.Token, log)
@@ -110,8 +112,8 @@ func replaceUnavailableJWT(o JWTOptions, why error, old *loginMethods, log *slog
 	return j
 }
 
-// loadRevoked reads the revocation lists. If they are unavailable, those of old are better than
-// none.
+// loadRevoked reads the certificate revocation lists. If they are unavailable, it keeps the lists
+// of old, so that the certificates that were already revoked stay rejected.
 func (m *loginMethods) loadRevoked(old *loginMethods, log *slog.Logger) (err error) {
 	if m.o.Unavailable[config.FeatureCRL] == nil || m.o.Revoked == "" {
 		m.revoked, err = readRevoked(m.o.Revoked, m.o.ClientCAs, log)

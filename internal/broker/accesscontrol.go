@@ -366,7 +366,8 @@ func (ac *AccessControl) QuotaUsage() []quota.AccountUsage { return ac.b.o.Quota
 // an event loop.
 func (ac *AccessControl) SetQuotas(list []*quota.Quota) {
 	ac.b.o.Quotas.Set(list)
-	ac.recheckCount.Add(1) // for publishers
+	// A publisher reloads its quota when this count changes.
+	ac.recheckCount.Add(1)
 	ac.b.updateSessionLimits()
 }
 

@@ -17,9 +17,9 @@ func (ac *AccessControl) storeRights(c *Client, head *session.Snapshot) {
 	}
 }
 
-// noteChangedAnswers marks the session header if an external source has changed its answers. With
-// the old ones, the session would refuse newly allowed messages after a crash. The caller must hold
-// c.mu.
+// noteChangedAnswers schedules a write of the session header if an external authorization source
+// has changed its answers for the client. The header stores those answers. If it kept the old ones,
+// the session would refuse newly allowed messages after a crash. The caller must hold c.mu.
 func (c *Client) noteChangedAnswers(w *Worker) {
 	sources, isEncoded := c.readRare().rights.(*access.SourceRights)
 	if isEncoded && c.durable != nil && sources.HasChanged() {

@@ -107,7 +107,8 @@ func (c *Client) setWillAuthor(w *Worker, connection *Connection) {
 
 func (c *Client) findWillAuthor(b *Broker, connection *Connection) string {
 	switch who := c.readRare().full; {
-	case b.Access.authorCheck == nil, c.readRare().packed != "": // the latter has no certificate
+	// A packed identity has no certificate, so its will needs no special author.
+	case b.Access.authorCheck == nil, c.readRare().packed != "":
 	case who != nil && (who.Chains != nil || c.sess.Will().Delay > 0):
 		return b.Access.MarkAuthor(b.Access.authorCheck.Author(who, true), c.sess.Sender())
 	case connection != nil && c.sess.Will().Delay > 0: // its address may be banned meanwhile
@@ -177,14 +178,16 @@ func (c *Client) findReach(s *subscription, filter string) (session.FilterPermis
 // unnamedLevel is a topic level that no ACL rule names, so that only a wildcard matches it.
 var unnamedLevel = rand.Text()
 
-// exampleTopics turns a filter into a topic that a rule matches only if it has the same wildcards.
+// exampleTopics turns a topic filter into an example topic, by replacing its wildcards with
+// unnamedLevel. An ACL rule matches that topic only if the rule has wildcards there too.
 var exampleTopics = strings.NewReplacer("+", unnamedLevel, "#", strings.Repeat(unnamedLevel+"/", 7)+unnamedLevel)
 
 var errBacklogTooWide = &mqtt.Error{Code: mqtt.NotAuthorized, Reason: "this subscription would store all messages of its filter for the group, but no ACL rule allows the whole filter; subscribe to a narrower filter, or widen the rule"}
 
 // authorizeBacklog returns an error if the shared subscription s would create a backlog, and the
-// client may read only a corner of filter. Rules that deny parts of an allowed filter do not count.
-// The caller must hold c.mu.
+// client may read only a part of filter. The backlog would store all messages that match the
+// filter. If one rule allows the whole filter, other rules may still deny parts of it. The caller
+// must hold c.mu.
 func (b *Broker) authorizeBacklog(c *Client, s *subscription, filter string) error {
 	if b.queues == nil || !c.NeedsBacklog(s) || c.MayReceive(s, []byte(exampleTopics.Replace(filter))) || b.queues.HasBacklog(s.Filter) {
 		return nil

@@ -141,8 +141,9 @@ func (c *Connection) pump(w *Worker) {
 	}
 }
 
-// sendQueued sends the session's queued messages until the outbound buffer is full, or only spared
-// slots of the in-flight window are free. The caller must hold the client's mutex.
+// sendQueued sends the session's queued messages until the outbound buffer or the in-flight window
+// is full. spared is the number of window slots to leave free for the client's queue consumers. The
+// caller must hold the client's mutex.
 func (w *Worker) sendQueued(c *Client, spared int) {
 	for now := w.turn.Now(); w.Ready(c) && (spared == 0 || c.sess.FreeLeaseWindow() > spared); {
 		d, m, ok := c.sess.Next(now)
@@ -153,8 +154,9 @@ func (w *Worker) sendQueued(c *Client, spared int) {
 	}
 }
 
-// UseSparedWindow gives the session's queued messages the part of the window that the client's
-// consumers have left, except for spared slots. The caller must hold the client's mutex.
+// UseSparedWindow sends the session's queued messages in the slots of the in-flight window that the
+// client's queue consumers have not used. spared is the number of slots that must stay free. The
+// caller must hold the client's mutex.
 func (w *Worker) UseSparedWindow(c *Client, spared int) {
 	if !c.sess.HasQueued() {
 		return

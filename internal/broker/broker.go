@@ -63,8 +63,9 @@ type Limits struct {
 	// AckTimeout applies to a client with a full in-flight window and queued messages. The client
 	// is disconnected if it sends no acknowledgement for this long; 0 means no timeout.
 	AckTimeout time.Duration
-	// GroupAckTimeout limits how long one message of a backlog may be a client's oldest one in
-	// flight; 0 means no timeout. AckTimeout limits that too.
+	// GroupAckTimeout limits how long a message from the backlog of a shared subscription may
+	// remain the client's oldest unacknowledged backlog message; 0 means no timeout. If AckTimeout
+	// is set and is shorter, it applies instead.
 	GroupAckTimeout time.Duration
 	// WillGrace is how long a will is postponed if the broker caused the disconnect.
 	WillGrace time.Duration
@@ -262,8 +263,9 @@ func (b *Broker) SetLimits(l *Limits) {
 	b.updateSessionLimits()
 }
 
-// SetStartOptions replaces the Options of the same names, which a node learns only from its
-// catalog. It must be called before sessions are restored.
+// SetStartOptions sets the maximum delay of refusals, Options.SysInterval and Options.Presence. A
+// node learns these settings from its catalog, after the broker is created. SetStartOptions must be
+// called before sessions are restored.
 func (b *Broker) SetStartOptions(refusalDelay, sysInterval time.Duration, presence PresenceOptions) {
 	b.o.SysInterval, b.o.Presence = sysInterval, presence
 	b.refusals.SetMaxDelay(refusalDelay)

@@ -96,8 +96,9 @@ type rareClientFields struct {
 	// sources is sourcesOf(rights), and is read in the same way.
 	sources      *access.SourceRights
 	keptIdentity // of the last login
-	// cachedAuthor caches the result of RetainedAuthorCheck.Author. It is nil until first needed,
-	// and a packed identity needs it only while there are purges.
+	// cachedAuthor caches the result of RetainedAuthorCheck.Author. It is nil until first needed. A
+	// packed identity already contains its author, and uses this cache only while a purge is in
+	// effect.
 	cachedAuthor atomic.Pointer[markedAuthor]
 	// spans holds the telemetry spans of the client's unacknowledged publishes. It is nil if
 	// tracing is disabled.

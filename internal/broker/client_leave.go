@@ -15,9 +15,10 @@ const (
 	SessionMoved // it continues on its shard's next owner
 )
 
-// leave gives up what a session holds on this node, as far as the reason requires. It is the only
-// function that does so. The caller must hold c.mu, and must pass the result to processLeftovers
-// after releasing it. For SessionMoved, w may be nil, and the caller delivers pending broadcasts.
+// leave releases what a session holds on this node, such as its routes, queue consumers and shared
+// subscription messages. The reason determines how much is released. No other function does this.
+// The caller must hold c.mu, and must pass the result to processLeftovers after releasing it. For
+// SessionMoved, w may be nil, and the caller delivers pending broadcasts.
 //
 // A moved session stays intact, so that a concurrent delivery still tries to write to its closed
 // shard, and is reported as having an unknown outcome.

@@ -16,14 +16,16 @@ func (b *Broker) updateSessionLimits() {
 		b.awaitBulkTasks(b.stop)
 	}
 	var merged mergedLimits
-	b.clients.each(func(c *Client) { // including those that have left in the meantime
+	// This pass also covers the clients that have disconnected since the first pass.
+	b.clients.each(func(c *Client) {
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		limits := b.Access.limitsOf(c.identity(), c.id())
 		c.sess.ExtendExpiry(limits)
 		switch {
 		case c.activeConn != nil:
-		case c.durable.mayReattach(): // its connection has a CONNACK too
+		// The connection may still be open, so the limits from its CONNACK must stay.
+		case c.durable.mayReattach():
 			merged.apply(&c.sess, limits)
 		default:
 			c.sess.SetLimits(limits)

@@ -18,7 +18,8 @@ import (
 // broker reads the heap size after each garbage collection, so the message path does no accounting.
 //
 // Under memory pressure, the node pages out messages, and closes connections with large buffers.
-// Close to the limit, it refuses new work for persistent sessions. It never shortens or ends one.
+// Close to the limit, it refuses new work for persistent sessions. It never drops the messages of a
+// persistent session, or ends such a session, to free memory.
 
 const (
 	// minReclaimBytes exempts small connections: none is closed to free less than this.
@@ -40,7 +41,8 @@ func (b *Broker) watchMemory(stop <-chan struct{}) {
 	limit := b.o.MemoryLimit
 	var next time.Time
 	for {
-		// A node that refuses work allocates little, and would not notice that memory was freed.
+		// A node that refuses work allocates little, so the next garbage collection may be far off.
+		// Force one periodically, to notice when memory has been freed.
 		var recheck <-chan time.Time
 		if b.isMemoryFull.Load() {
 			recheck = time.After(reclaimBackoff)
@@ -73,7 +75,9 @@ func (b *Broker) watchMemory(stop <-chan struct{}) {
 func (b *Broker) setMemoryPressure(excess int64) {
 	margin := b.o.MemoryLimit / 16
 	b.memoryPressure.Store(excess > 0)
-	b.burstMemory.Store(-excess / 2) // the other half is for the messages themselves
+	// Bursts may use half of the memory that is left below the threshold. The other half is for the
+	// messages themselves.
+	b.burstMemory.Store(-excess / 2)
 	b.Tenants.retainedBudget.Store(b.Tenants.retainedMemory() - excess - margin)
 	if excess > 0 {
 		b.readAhead.Store(min(b.o.ReadAhead, lowMemoryReadAhead))
@@ -85,8 +89,8 @@ func (b *Broker) setMemoryPressure(excess int64) {
 
 // MemoryRefusal says which messages a node refuses for its persistent sessions, for lack of memory.
 type MemoryRefusal struct {
-	IsFull bool      // it refuses all
-	Tenant tenant.ID // it refuses those of this tenant, unless that is ""
+	IsFull bool      // messages of all tenants are refused
+	Tenant tenant.ID // if not "", this tenant's messages are refused
 }
 
 // Includes reports whether messages on a global topic name are refused. r may be nil.
@@ -126,7 +130,7 @@ func (c *Connection) exceedsUnauthenticatedLimit(bytes int) bool {
 // connectionMemory is the memory that closing one connection frees, in bytes.
 type connectionMemory struct {
 	clientID string
-	// One of these is set if total is not 0.
+	// If total is not 0, either connection or tracker is set.
 	connection *Connection
 	tracker    *connectionTracker // a socket whose session is not on this node
 	parts      [5]int             // per category, in the order of memoryUseNames
@@ -205,8 +209,8 @@ func (b *Broker) findHeaviestTenant(use map[tenant.ID]int64) {
 	b.Tenants.heaviest.Store(&heaviest)
 }
 
-// measureMemory returns the memory that ends with the client's connection, and the bytes that its
-// session would keep. The caller must hold c.mu.
+// measureMemory returns the memory that closing the client's connection would free, and the number
+// of bytes that the session would still use afterwards. The caller must hold c.mu.
 func (c *Client) measureMemory() (use connectionMemory, kept int) {
 	use.clientID, use.connection = c.id(), c.activeConn
 	waiting, inflight := c.sess.Footprint()
@@ -229,8 +233,9 @@ func (c *Client) measureMemory() (use connectionMemory, kept int) {
 	return use, kept
 }
 
-// measureMemory returns the memory that ends with the socket, unless a session on this node counts
-// it. It is safe for concurrent use.
+// measureMemory returns the memory that closing the socket would free. The result is empty if the
+// socket is attached to a session on this node, because Client.measureMemory counts it then. It is
+// safe for concurrent use.
 func (k *connectionTracker) measureMemory() connectionMemory {
 	output, input := k.socket.Backlog(), k.socket.InputBufferSize()+int(k.heldBytes.Load())
 	if output+input == 0 || k.isAttachedHere() {
@@ -283,9 +288,10 @@ func (c *Connection) noteWindowUse(w *Worker) {
 	c.resetTimer(w.turn, c.keepAliveTimeout())
 }
 
-// releaseInboundWindow frees the window of a device with an occasional message, or leaves that to
-// its acknowledgement. That takes no timer, and the next device finds the window in the processor's
-// cache.
+// releaseInboundWindow frees the session's inbound window right after a read, if the window is
+// small and empty. If acknowledgements are pending, the last of them frees it. A client that
+// publishes only occasionally thus needs no timer, and the next client reuses the window while it
+// is still in the CPU cache. All other windows are left to the connection's timer.
 func (c *Connection) releaseInboundWindow(w *Worker) {
 	if c.state != connLive {
 		return

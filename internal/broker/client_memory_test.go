@@ -107,7 +107,8 @@ func TestMemoryIsReclaimedFromLargestClients(t *testing.T) {
 	}
 }
 
-// A full memory refuses new work for persistent sessions, and takes nothing from them.
+// When memory is full, the node refuses new work for persistent sessions, but keeps the sessions
+// and their messages.
 func TestFullMemoryKeepsPersistentSessions(t *testing.T) {
 	var inUse atomic.Int64
 	r := newRig(t, func(o *Options) { o.MemoryLimit, o.MemoryInUse = 1<<20, inUse.Load })

@@ -349,8 +349,8 @@ func (c *Connection) hidesReason(code mqtt.ReasonCode) bool {
 	return isOutage && !c.b.limits.Load().OutageReasonCodes && (c.rare == nil || !c.rare.connector)
 }
 
-// sendDisconnect sends the last packet ([MQTT-3.14.4-1]), even if another event loop is delivering
-// messages to the client.
+// sendDisconnect sends a DISCONNECT. No packet follows it ([MQTT-3.14.4-1]), even if another event
+// loop is delivering messages to the client.
 func (c *Connection) sendDisconnect(w *Worker, code mqtt.ReasonCode, reason, server string) {
 	s := c.encodeDisconnect(w, code, reason, server)
 	w.Count(PacketsSent, 1)
@@ -640,7 +640,8 @@ func (c *Connection) Closed(t *netpoll.Turn, err error) {
 	if c.rare != nil && c.state != connClosing && (c.client == nil || c.client.hasFlag(dead)) {
 		c.rare.tracker.reportSocketClosed(err)
 	}
-	// Its publisher has failed.
+	// The connection's former publisher has closed the socket, for example because one of its
+	// messages failed. Use the cause that the publisher recorded in the tracker.
 	if c.tracking == trackedHere && c.rare.tracker.Cause != session.Lost {
 		ownedSessions{c.b}.Closing(c, c.rare.tracker.Cause, c.rare.tracker.HasWillGrace)
 	}
@@ -678,8 +679,9 @@ func (c *Connection) Log(level slog.Level, msg string, args ...any) {
 	log.Log(context.Background(), level, msg, append(attrs, args...)...)
 }
 
-// user returns the connection's username, which need not be verified. A verified one moves to the
-// client when the connection is attached, so that most connections need no rare fields.
+// user returns the connection's username, which may be unauthenticated. Once the connection is
+// attached, an authenticated username is stored only in the Client, so that most connections need
+// no rareConnectionFields.
 func (c *Connection) user() string {
 	switch {
 	case c.rare != nil && c.rare.user != "":

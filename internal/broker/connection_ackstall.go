@@ -30,7 +30,8 @@ type ackStall struct {
 	since int64 // start time reported by the session; a new value means a new stall
 	first int64 // when the stall was first seen, in milliseconds of awake time (see Broker.awake)
 
-	// held is the client's oldest message of a backlog, and heldSince is like first.
+	// held is the client's oldest unacknowledged message from the backlog of a shared subscription.
+	// heldSince is when that message was first seen, in the same unit as first.
 	held      session.LeaseID
 	heldSince int64
 }
@@ -75,7 +76,8 @@ func (c *Connection) checkAckStall(w *Worker) bool {
 	return ends
 }
 
-// memberAckTimeout returns the timeout for one message of a backlog, or 0, and its setting.
+// memberAckTimeout returns the acknowledgement timeout for a message from the backlog of a shared
+// subscription, or 0 if there is none. It also returns the name of the setting that applies.
 func (l *Limits) memberAckTimeout() (limit time.Duration, setting string) {
 	if l.AckTimeout > 0 && (l.GroupAckTimeout == 0 || l.AckTimeout < l.GroupAckTimeout) {
 		return l.AckTimeout, "limits.ack_timeout"
@@ -83,8 +85,9 @@ func (l *Limits) memberAckTimeout() (limit time.Duration, setting string) {
 	return l.GroupAckTimeout, "limits.group_ack_timeout"
 }
 
-// checkHeldMessage is like checkAckStall for the client's oldest message of a backlog, which other
-// members of the group could process.
+// checkHeldMessage is like checkAckStall for the client's oldest unacknowledged message from the
+// backlog of a shared subscription. While the client holds that message, no other member of the
+// group can process it. The result is true if the connection is being closed.
 func (c *Connection) checkHeldMessage(w *Worker, held session.LeaseID, group string) bool {
 	x, now := &c.ensureRare().acks, w.turn.Awake()
 	if x.held != held {
@@ -104,8 +107,8 @@ func (c *Connection) checkHeldMessage(w *Worker, held session.LeaseID, group str
 	return ends
 }
 
-// checksPerAckTimeout is how often a connection is checked within an acknowledgement timeout. A
-// stall is seen, and ended, up to one check late.
+// checksPerAckTimeout is how often a connection is checked within an acknowledgement timeout. Both
+// the detection of a stall and the disconnect can be late by one check interval.
 const checksPerAckTimeout = 4
 
 // nextCheckDelay returns the milliseconds until the connection's timer should fire, for either the
@@ -116,7 +119,8 @@ func (c *Connection) nextCheckDelay(keepAliveLeft int64) int64 {
 	if keepAliveLeft == 0 || c.client.sess.Load() > 0 {
 		delay = min(cmp.Or(delay, math.MaxInt64), ackStallCheckInterval.Milliseconds())
 	}
-	// Messages can arrive at any time before the next check.
+	// A message from a backlog can arrive at any time, so check this often even if nothing is in
+	// flight now.
 	if limit, _ := c.b.limits.Load().memberAckTimeout(); limit > 0 {
 		delay = min(delay, max(1, limit.Milliseconds()/checksPerAckTimeout))
 	}

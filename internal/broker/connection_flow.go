@@ -55,7 +55,8 @@ func (c *Connection) ResumeReading(why uint8) {
 		c.rare.lookahead.longPause = false
 	}
 	switch {
-	case c.tracking == publishing && c.rare.isStopped: // the socket may have another reader
+	// A stopped publisher must not resume the socket, which may have another reader.
+	case c.tracking == publishing && c.rare.isStopped:
 	case c.tracking == publishing && c.pauseReasons == 0:
 		c.rare.tracker.resumeInput()
 	case c.pauseReasons == 0:
@@ -133,8 +134,8 @@ const quantum = 32 << 10
 // connectionWorkMeter measures the work that a worker has done for the connection that it is
 // reading.
 type connectionWorkMeter struct {
-	isMember          bool // checkMembership has succeeded since the read
-	usesInboundWindow bool // it has handled a QoS 1 or 2 PUBLISH
+	isMember          bool // checkMembership has succeeded during this read
+	usesInboundWindow bool // a QoS 1 or 2 PUBLISH was handled in this read
 
 	packets int // packets handled
 	work    int // see quantum

@@ -157,7 +157,7 @@ func TestLoginsAreBounded(t *testing.T) {
 	}
 }
 
-// Two addresses that hold all places give way to a third.
+// If two addresses use up the limit on pending logins, a login from a third is still accepted.
 func TestBusiestAddressGivesWayToOtherLogins(t *testing.T) {
 	r, a := thinking(t)
 	knockFrom := func(host byte) *peer {

@@ -47,9 +47,9 @@ var errRateDebt = errors.New("broker: waiting for the rate limit")
 // errMessageQuota rejects a message that is too large for its tenant's quota.
 var errMessageQuota = errors.New("broker: the message exceeds tenant.max_message_size")
 
-// awaitTurn charges a packet that causes count messages to the rate limits. It pauses reading and
-// returns errRateDebt until it is the packet's turn. The caller must then call
-// ConnectionQuota.EndReservation.
+// awaitTurn charges count messages and size bytes to the client's rate limits. If the packet must
+// wait for the limits, awaitTurn pauses reading and returns errRateDebt, and the packet is read
+// again later. After a nil result, the caller must call ConnectionQuota.EndReservation.
 func (c *Connection) awaitTurn(w *Worker, count, size int) error {
 	pause := c.rare.quota.Reserve(count, size, w.turn.Awake())
 	if pause == 0 {
@@ -85,8 +85,8 @@ func (c *Connection) checkPublishQuota(w *Worker, h mqtt.Header, p *mqtt.Publish
 	return nil, nil
 }
 
-// chargeFilterEvents is like awaitTurn for the events of a SUBSCRIBE or UNSUBSCRIBE, if something
-// receives them.
+// chargeFilterEvents is like awaitTurn for the client events that a SUBSCRIBE or UNSUBSCRIBE
+// causes, one for each filter. It charges nothing if those events have no receiver.
 func (c *Connection) chargeFilterEvents(w *Worker, filters, size int) error {
 	if !c.hasQuota() || !w.b.Events.wantsFilterEvents(w, c.client) {
 		return nil
@@ -142,7 +142,8 @@ func (c *Connection) QueueCreator(owner tenant.ID, allowAnonymous bool) (by queu
 		return by
 	}
 	by.Name = "user " + c.client.tenant().Qualify(user)
-	// A tenant can make a backend create a queue, for example with a Response Topic.
+	// A tenant can make a backend client create a queue in the tenant's namespace, for example with
+	// a Response Topic. The queue therefore counts against the quota of that tenant.
 	if owner != "" && owner != c.client.tenant() && !c.b.o.Quotas.Empty() {
 		if q := c.b.o.Quotas.TrafficOf(owner); q != nil {
 			by.Name, by.Max, by.MaxBytes = "tenant "+string(owner), q.MaxTenantQueues, q.MaxTenantQueueBytes

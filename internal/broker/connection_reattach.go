@@ -26,7 +26,7 @@ const (
 	trackedByProxy                     // another node has the socket, and expects proxy frames
 	reattaching                        // established, but not attached to its session
 	replaced                           // another handler has taken over the socket
-	publishing                         // it is a publisher, and not the socket's handler
+	publishing                         // belongs to a publisher; not the socket's handler
 )
 
 // connectionTracker is a proxy.Tracker, together with what the node needs to rebuild the
@@ -35,7 +35,8 @@ type connectionTracker struct {
 	proxy.Tracker
 	*ListenerInfo
 	publisherState
-	registeredAt   uint64 // guarded by socketRegistry
+	// registeredAt is ConnectionNumber as of socketRegistry.add; guarded by socketRegistry.
+	registeredAt   uint64
 	negotiated     session.Negotiated
 	clientID, user string
 	identity       keptIdentity // empty if Connection.newIdentity can rebuild it

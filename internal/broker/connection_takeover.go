@@ -91,7 +91,9 @@ func (b *Broker) TakeOver(clientID, user string, number uint64) (holder uint64) 
 	connection, owner, holder := c.activeConn, c.user(), c.connNumber
 	older := connection != nil && holder < number
 	if older && !BlocksTakeover(owner, user) {
-		c.setFlag(takenOver, true) // at once, because the new connection's messages follow
+		// Reject further publishes now, and not only when the connection has closed. They could
+		// otherwise be routed after the messages of the new connection.
+		c.setFlag(takenOver, true)
 		c.sess.DropWill()
 	}
 	c.mu.Unlock()
@@ -126,8 +128,9 @@ func (c *Connection) closeForRemoteTakeover(w *Worker, client *Client, done func
 // user's node was unreachable when the second user connected. The second user's connection is
 // evicted.
 //
-// A reattached connection is older than its number. It stays open, and Evict calls evictHolder
-// instead, on an event loop, unless that is nil.
+// A reattached connection got a new number when it was reattached, so it may really be the first of
+// the two. If evictHolder is not nil, such a connection stays open, and Evict calls evictHolder on
+// an event loop to evict the other user instead.
 func (b *Broker) Evict(clientID string, number uint64, evictHolder func()) {
 	c := b.clients.find(clientID)
 	if c == nil {

@@ -180,8 +180,9 @@ func (dir *Directory) Backlogs(minMessages, limit int) map[string]Backlog {
 	return found
 }
 
-// FindFillingSessions returns up to limit offline sessions that use at least the given part of
-// their queue's limit, with that part, keyed by client ID. It is like Backlogs otherwise.
+// FindFillingSessions returns up to limit offline sessions whose queue has reached the fraction
+// minUsed of its limit. The result maps each client ID to the fraction in use. In other respects it
+// is like Backlogs.
 func (dir *Directory) FindFillingSessions(minUsed float64, limit int) map[string]float64 {
 	found := map[string]float64{}
 	var batch []*Client

@@ -6,10 +6,11 @@ import (
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 )
 
-// messageClaim decides whether a session may send a QoS 2 message that it has stored from the
-// backlog of a shared subscription. After a failure, another member may have stored it too. It runs
-// twice on the client's event loop: to make the claim, and with the result. If the client has left
-// meanwhile, it gives the message back, and runs a third time.
+// messageClaim is a task that decides whether a session may send a QoS 2 message that it has stored
+// from the backlog of a shared subscription. After a failure, another member may have stored the
+// same message, and only the first claim wins. The task runs twice on the client's event loop: once
+// to make the claim, and once to apply the result. If the client has disconnected meanwhile, the
+// task returns the message to the backlog, and runs a third time.
 type messageClaim struct {
 	d      *durableSession
 	claim  *session.Claim
@@ -23,7 +24,8 @@ type messageClaim struct {
 // beginClaim starts the claim of a stored message. It takes no lock.
 //
 // The claim of a restored message is final. The session's former owner may still try to give the
-// message back, and only the backlog's log can decide between the two.
+// message back, and the order in the backlog's log decides whether that return or this claim takes
+// effect.
 func (d *durableSession) beginClaim(claim *session.Claim, id uint16, number uint64, isRestored bool) {
 	d.b.Post(d.c, &messageClaim{d: d, claim: claim, id: id, number: number, isFinal: isRestored})
 }
@@ -70,8 +72,8 @@ func (m *messageClaim) apply(w *Worker) {
 	}
 }
 
-// endLease has afterAcks pass the end of a claimed message's lease to its backlog, if it has one.
-// The caller must hold the client's mutex.
+// endLease adds the ended lease of a claimed message to w.leases, which afterAcks reports to the
+// backlog. It does nothing if the message has no lease. The caller must hold the client's mutex.
 func (w *Worker) endLease(c *Client, lease session.SettledDelivery) {
 	lessor, ok := lease.Source.(QueueLeaseSource)
 	if !ok || lease.Token == 0 {
@@ -84,8 +86,8 @@ func (w *Worker) endLease(c *Client, lease session.SettledDelivery) {
 	}
 }
 
-// pumpSoon resumes sending to a connected client, when no acknowledgement will cause that. The
-// caller must hold c.mu.
+// pumpSoon resumes sending to the client, if it is connected, in a task on its event loop. Use it
+// when sending can continue for a reason other than an acknowledgement. The caller must hold c.mu.
 func (c *Client) pumpSoon(b *Broker) {
 	if connection := c.activeConn; connection != nil {
 		connection.do(func(t *netpoll.Turn) {

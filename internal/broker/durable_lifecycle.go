@@ -98,7 +98,7 @@ func (c *Client) beginCleanup(w *Worker, ends bool) *deferredSessionCleanup {
 		departure.numbers = c.pendingMessageNumbers()
 		d.ending = true
 	}
-	c.markHeader(w) // the session has gone offline, or has given up its will
+	c.markHeader(w) // store that the session is offline or has no will any more
 	return departure
 }
 

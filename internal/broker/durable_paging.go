@@ -15,7 +15,7 @@ const (
 	// defaultReadAhead is the default of Options.ReadAhead, and lowMemoryReadAhead replaces it
 	// under memory pressure.
 	defaultReadAhead, lowMemoryReadAhead = 1 << 20, 16 << 10
-	// maxPageInBytes is the size from which a batch of reads takes no further session.
+	// maxPageInBytes limits a batch of reads: once it has this size, no more requests are added.
 	maxPageInBytes = 2 << 20
 	// A read is repeated after a pause between these bounds if its first message is not committed
 	// yet, or the disk has failed.
@@ -57,7 +57,7 @@ func (d *durableSession) readAhead(pause time.Duration) {
 	}
 }
 
-// add takes only a leaf lock.
+// add queues a request, and starts the shard's goroutine if necessary. It takes only a leaf lock.
 func (p *pager) add(r *pageIn) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -108,8 +108,9 @@ func (h *handshake) run(w *Worker, first handshakeStep) {
 	}
 }
 
-// endVacancy waits until this node has the subscriptions and retained messages for which its peers
-// have not waited.
+// endVacancy suspends the CONNECT if this node is vacant, that is, drained and unused. Peers do not
+// wait for a vacant node to receive subscriptions and retained messages, so the node must catch up
+// on those before it accepts a client.
 func (h *handshake) endVacancy(w *Worker) {
 	if w.peers != nil && w.peers.IsVacant() {
 		c := h.wait(stepConnectRate).c
@@ -201,7 +202,7 @@ type handshake struct {
 
 	flappingChecked bool // checkFlapping has accepted the CONNECT
 	isNewSession    bool // see proxy.Connect.MarkNewSession
-	isUnprobed      bool // no owner has answered the probe, which is yet to be announced
+	isUnprobed      bool // see handshake_unprobed.go; cleared once it is announced
 }
 
 // connectHold says how a handshake is kept. It only advances: from connectBorrowed to

@@ -77,7 +77,9 @@ func (h *handshake) attach(w *Worker, client *Client) bool {
 		w.expire(client, now) // in case takeOver has just created it
 		return true
 	}
-	h.refuseIfReplaced() // under the mutex, so that a later claim finds the connection
+	// Check under the mutex, so that a takeover request that arrives after the check finds the
+	// connection attached.
+	h.refuseIfReplaced()
 	if err == nil && h.refusal != nil {
 		h.revokeReattaching(w, client)
 		return true
@@ -188,7 +190,9 @@ func (h *handshake) revokeReattaching(w *Worker, client *Client) {
 	c := h.c
 	moved := client.connNumber == 0 // no disconnect was announced here
 	code, reason := codeAndReason(h.refusal)
-	if code == mqtt.SessionTakenOver { // a new connection number would take over in turn
+	// Keep the old connection number. A new one would be higher than that of the client's new
+	// connection, and announcing it would close that connection.
+	if code == mqtt.SessionTakenOver {
 		c.end, client.connNumber = session.TakenOver, max(client.connNumber, h.reattach.ConnectionNumber)
 		client.sess.DropWill() // as in Broker.TakeOver
 	} else {
@@ -405,7 +409,9 @@ func (h *handshake) beginTracking(w *Worker, who *ClientIdentity) {
 	}
 	a := proxy.Attachment{Token: d.token, Term: d.shard.Term, Limits: client.sess.Limits().DigestAnnounced(c.version)}
 	d.inputPaused, d.awaitsReattach = false, false
-	// A publisher could overtake the outbox, and would not free an abandoned packet identifier.
+	// In these cases, the session's owner must handle all publishes of the connection. A publisher
+	// on the socket's node could overtake the messages in the outbox. It would also not free the
+	// packet identifier of a QoS 2 message that the client has abandoned.
 	needsOwner := d.routing.Load() > 0 || client.sess.HasUnreleased() || c.rare != nil && c.rare.connector
 	if h.isForwarded() {
 		c.tracking = trackedByProxy

@@ -21,7 +21,7 @@ import (
 type pendingLogins struct {
 	mu    sync.Mutex
 	all   int // guarded by mu
-	limit int // of all; guarded by mu
+	limit int // maximum value of all; guarded by mu
 	// from is guarded by mu, and keyed by IPv4 address or IPv6 /64 prefix. Logins are oldest first.
 	from map[netip.Addr][]*pendingLogin
 
@@ -77,8 +77,9 @@ func (p *pendingLogins) begin(h *handshake, password []byte) error {
 	return nil
 }
 
-// add reports whether j may begin. If all places are taken, the address with the most logins loses
-// its newest one, so that a few addresses cannot keep the others out.
+// add registers the login j, and reports whether it may begin. If the limit on pending logins is
+// reached, the newest login of the address with the most logins is rejected, so that a few
+// addresses cannot lock out all others.
 func (p *pendingLogins) add(j *pendingLogin) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -106,7 +107,7 @@ func (p *pendingLogins) add(j *pendingLogin) bool {
 	return true
 }
 
-// remove frees the place of j, unless it has lost it. The caller must hold mu.
+// remove unregisters j, if it is still registered. The caller must hold mu.
 func (p *pendingLogins) remove(j *pendingLogin) {
 	list := p.from[j.from]
 	i := slices.Index(list, j)

@@ -58,7 +58,9 @@ func (h *handshake) checkFlapping(w *Worker) error {
 	if !b.Access.flapping.IsEnabled() || h.flappingChecked || h.reattach != nil {
 		return nil
 	}
-	h.flappingChecked = true // a takeover can remove the session and then request the ID again
+	// Check only once. This step is repeated after a takeover, which may have removed the session
+	// that exempts the client.
+	h.flappingChecked = true
 	refused := b.Access.flapping.IsRefused(w.turn.Now(), h.id(), h.loginUser(), h.c.conn.RemoteAddr())
 	if !refused || b.isOwnClient(h.id()) || b.clients.find(h.id()) != nil {
 		return nil
@@ -71,7 +73,9 @@ func (h *handshake) checkFlapping(w *Worker) error {
 // already requested, or no peer can be using it.
 func (h *handshake) requestTakeover(w *Worker) {
 	c := h.c
-	if h.isUnprobed { // only now, because a refused CONNECT replaces nothing
+	// Announce only at this late step, because a CONNECT that is refused earlier replaces no
+	// connection.
+	if h.isUnprobed {
 		h.isUnprobed = false
 		w.b.peers.AnnounceUnprobed(h.id(), h.loginUser())
 	}

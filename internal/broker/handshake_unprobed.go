@@ -9,15 +9,17 @@ import (
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 )
 
-// A Clean Start is accepted even if the shard's owner does not answer its probe. The stored session
-// then keeps the token of the client's previous connection, which must not be reattached. All nodes
-// therefore record such a connect. See "Replaced connections" in docs/design/reattach.md.
+// Before a node accepts a client with a clean session, it probes the owner of the client's shard
+// for a stored session. If the owner does not respond, the client is accepted anyway. This is
+// called an unprobed connect. The stored session then keeps the token of the client's previous
+// connection, which must not be reattached. All nodes therefore record such a connect. See
+// "Replaced connections" in docs/design/reattach.md.
 
-// maxUnprobedConnects is the number of connects that a node remembers at least.
+// maxUnprobedConnects is the minimum number of recent unprobed connects that a node stores.
 const maxUnprobedConnects = 1 << 16
 
-// unprobedConnects holds the clock of each client's latest unprobed connect. It is safe for
-// concurrent use, and its mutex is a leaf.
+// unprobedConnects holds a connection number from the time of each client's latest unprobed
+// connect. It is safe for concurrent use, and its mutex is a leaf.
 type unprobedConnects struct {
 	mu                sync.Mutex
 	current, previous map[uint64]uint64 // by loginKey, and by session.SenderOf
@@ -36,7 +38,8 @@ func (b *Broker) RecordUnprobedConnect(clientID, user string, clock uint64) {
 	u := &b.unprobed
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	// It also replaces an anonymous connection; see BlocksTakeover.
+	// The connect also replaces a connection without a username, so record it under the empty
+	// username too; see BlocksTakeover.
 	keys := [...]uint64{loginKey(clientID, user), loginKey(clientID, ""), session.SenderOf(clientID)}
 	if u.current == nil || len(u.current) >= len(keys)*maxUnprobedConnects {
 		u.previous, u.current = u.current, map[uint64]uint64{}
@@ -51,7 +54,7 @@ func (u *unprobedConnects) hasReplaced(clientID, user string, connection uint64)
 	return u.latest(loginKey(clientID, user)) > connection
 }
 
-// latest returns the clock of the latest unprobed connect with a key, or 0.
+// latest returns the connection number of the latest unprobed connect with the given key, or 0.
 func (u *unprobedConnects) latest(key uint64) uint64 {
 	u.mu.Lock()
 	defer u.mu.Unlock()
@@ -65,8 +68,8 @@ func (h *handshake) refuseIfReplaced() {
 	}
 }
 
-// awaitAnnouncements suspends a reattachment, and returns true, while an unprobed connect that has
-// replaced it may be in transit.
+// awaitAnnouncements suspends a reattachment, and returns true, while a peer's announcements of
+// unprobed connects may be in transit. One of those connects may have replaced the connection.
 func (h *handshake) awaitAnnouncements(w *Worker) bool {
 	const recheckAfter = 2 * time.Millisecond
 	if h.reattach == nil || w.b.peers == nil || !w.b.peers.AwaitsAnnouncements() {

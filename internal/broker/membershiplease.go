@@ -86,8 +86,9 @@ func (c *Connection) checkMembership(w *Worker) error {
 	return nil
 }
 
-// checkContested pauses reading and returns errLeaseExpired while Peers.IsContested holds for a
-// retained message. A connection that is about to end cannot wait.
+// checkContested delays a retained PUBLISH while this node cannot tell whether it is newer than the
+// topic's retained message; see Peers.IsContested. It then pauses reading and returns
+// errLeaseExpired. A connection that is about to end is never delayed.
 func (c *Connection) checkContested(w *Worker, p *mqtt.Publish) error {
 	client := c.client
 	if p.Properties.Has.Contains(mqtt.PropTopicAlias) {

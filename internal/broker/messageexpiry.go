@@ -7,7 +7,8 @@ import (
 )
 
 // messageExpiry drops the expired messages of offline sessions. Each session that has a queued
-// message with an expiry is listed under one second, so idle sessions cost no time.
+// message with an expiry is listed under the second in which it must be checked. Other sessions are
+// never scanned.
 type messageExpiry struct {
 	b     *Broker
 	timer *clock.Timer[struct{}] // has one entry for each key of due
@@ -23,8 +24,8 @@ func (x *messageExpiry) init(b *Broker) {
 	x.timer = clock.NewTimer(b.clock.Now, func(at int64, _ struct{}) { x.expireDue(at) })
 }
 
-// schedule sets the timer of an offline session, unless it is early enough. now is the node's time.
-// The caller must hold c.mu.
+// schedule sets the message expiry timer of an offline session, unless the existing timer fires
+// early enough. now is the node's time. The caller must hold c.mu.
 func (x *messageExpiry) schedule(now int64, c *Client) {
 	if c.hasFlag(dead) {
 		return
@@ -50,7 +51,8 @@ func (x *messageExpiry) cancel(c *Client) {
 		defer x.mu.Unlock()
 		delete(x.due[at], c)
 		if clients := x.due[at]; clients != nil && len(clients) == 0 {
-			x.due[at] = map[*Client]struct{}{} // an emptied map keeps its memory
+			// Replace the empty map, because a Go map does not shrink when its entries are deleted.
+			x.due[at] = map[*Client]struct{}{}
 		}
 	}
 }

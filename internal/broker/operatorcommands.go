@@ -32,10 +32,14 @@ func (b *Broker) Disconnect(ctx context.Context, id string, ends bool) (found bo
 		case err != nil || d == nil:
 			return found, err
 		case !ends && !found && (d.shard.Closed() || d.shard.Leaving.Load() || b.closing.Load()):
-			return false, sessionstore.ErrLost // its connection may be on its way to the next owner
+			// The client may still be connected, and waiting to be reattached to the shard's next
+			// owner.
+			return false, sessionstore.ErrLost
 		case !ends && !found:
 			return false, nil
-		case !ends: // until that is stored, the next owner would reattach the connection
+		// Wait for the commit. Until the disconnect is stored, the shard's next owner would
+		// reattach the connection.
+		case !ends:
 			return true, d.awaitCommit(ctx)
 		case d.isEnding():
 			return true, d.awaitDeletion(ctx)

@@ -42,8 +42,9 @@ type outboxFollower struct {
 	version uint64           // see Publication.rankAhead
 }
 
-// rankAhead returns the version of a retained message that was just read and is routed later, or 0
-// if it needs none. By then, the client may have retained a newer message through another node.
+// rankAhead assigns the version of a retained message that was just read but is routed later. It
+// returns 0 if the message needs no version. The version cannot be assigned during routing, because
+// the client may by then have retained a newer message through another node.
 func (p *Publication) rankAhead() uint64 {
 	if !p.m.Retain || p.w.peers == nil || bytes.HasPrefix(p.m.Topic, queuePrefix) {
 		return 0
@@ -53,8 +54,9 @@ func (p *Publication) rankAhead() uint64 {
 
 // awaitsEarlierPublishes reports whether a PUBLISH must stay unread until the client's earlier ones
 // are acknowledged, so that all of them take effect in the order sent. That is the case when the
-// client changes to or from QoS 2. A QoS 2 message waits for the outbox, where a later message
-// could overtake it. After a failure, it is also not repeated, whereas an earlier QoS 1 message is.
+// client changes to or from QoS 2. A later message could overtake a QoS 2 message that waits in the
+// outbox. In the other direction, an earlier QoS 1 message that is repeated after a failure would
+// arrive after the QoS 2 message, which is not repeated.
 //
 // A connection that is about to end cannot wait; see followOutbox. The caller must hold the
 // client's mutex, and must treat true like session.ErrQuota.
@@ -214,7 +216,8 @@ func (e *qos2OutboxEntry) Done(_ uint64, err error) (again bool) {
 // RunTask routes the committed message, or handles the failure to store it.
 func (e *qos2OutboxEntry) RunTask(turn *netpoll.Turn) {
 	w, d := e.d.b.worker(turn), e.d
-	// The entry can be committed before its writer, which holds the mutex, has stored these.
+	// The entry can be committed before appendToOutbox has stored origin.Seq. The writer holds the
+	// client's mutex until then, so read the fields under that mutex.
 	d.c.mu.Lock()
 	origin, sid := e.origin, e.sid
 	d.c.mu.Unlock()

@@ -17,8 +17,8 @@ const (
 	maxControlPacket      = 1 << 20 // bytes of a packet other than CONNECT and PUBLISH
 	maxPacketFilters      = 10_000  // in a SUBSCRIBE or UNSUBSCRIBE
 	maxPacketQueueFilters = 1000    // each can create a queue and a consumer group
-	maxUserProperties     = 1000    // they are scanned for each receiver
-	connectorProperties   = 100     // further ones for the connectors that a message has passed
+	maxUserProperties     = 1000    // per message; scanned for each receiver
+	connectorProperties   = 100     // extra User Properties allowed from a connector
 )
 
 var (

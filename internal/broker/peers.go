@@ -73,12 +73,14 @@ type Peers interface {
 	ReportDisconnect(clientID string, number, version uint64)
 	// LastServed returns a version at which the previous owner of a shard still served its clients.
 	LastServed(shard int) uint64
-	// RankDisconnect returns a version for the end of a connection that the client may have
-	// replaced without this node's knowledge yet. If that is impossible, it returns 0. will is the
-	// connection's retained will, of which only the topic and the sender are used.
+	// RankDisconnect returns the retained version that marks the end of a connection, if the client
+	// may have replaced that connection on another node without this node knowing yet. Otherwise it
+	// returns 0. will is the connection's retained will, of which only the topic and the sender are
+	// used.
 	RankDisconnect(will *message.Message, connection uint64) uint64
 	// LastHadSocket returns a version at which a node still had the socket of a connection of the
-	// given age, if the node has failed since then. Otherwise it returns 0. node is as in a token.
+	// given age, if the node has failed since then. Otherwise it returns 0. node is the low byte of
+	// the node's number, as in a reattachment token.
 	LastHadSocket(node uint8, age time.Duration) uint64
 	// Retain stores or clears a retained message by calling the set function. Each retained message
 	// has a version, and the newest version of a topic wins across the cluster. If the topic
@@ -106,13 +108,14 @@ type Peers interface {
 	// IsConfirmedAlive reports whether this node is certain that its peers consider it alive. If
 	// so, the peers do not publish the will messages of this node's clients.
 	IsConfirmedAlive() bool
-	// IsContested reports whether a retained message from the given connection cannot be ranked
-	// yet, because its client may have connected to another node before the topic got its current
-	// value. That ends when the nodes that could have such a connection have been heard from.
+	// IsContested reports whether this node cannot tell yet if a retained message from the given
+	// connection is newer than the topic's current one. The client may have connected to another
+	// node before the current message was retained. The doubt ends when this node has received
+	// recent updates from all nodes that could have such a connection.
 	IsContested(topic []byte, sender, connection uint64) bool
-	// AwaitsAnnouncements reports whether a peer has just linked, and may have accepted clients
-	// without waiting for this node whose announcements are still on their way. That lasts a round
-	// trip, and at most a second.
+	// AwaitsAnnouncements reports whether the link to a peer is so new that the peer's
+	// announcements of connections may still be in transit. The peer may have accepted those
+	// clients without waiting for this node. This state lasts one round trip, and at most a second.
 	AwaitsAnnouncements() bool
 	// IsInMinority reports whether this node and its linked peers lack a majority.
 	IsInMinority() bool
@@ -134,12 +137,12 @@ type Peers interface {
 	BuffersForLivePeer() bool
 	// BuffersFor is like BuffersForLivePeer for one node.
 	BuffersFor(node uint64) bool
-	// BuffersMessagesOf reports whether such a buffer holds a message with the given
+	// BuffersMessagesOf reports whether a buffer for a live peer holds a message with the given
 	// message.Message.Sender.
 	BuffersMessagesOf(sender uint64) bool
-	// HandOver passes the buffered messages of some senders to the nodes that route their next
-	// messages, so that those cannot overtake them. owners maps a sender to its node. Messages stay
-	// if that node is unreachable too.
+	// HandOver passes messages that are buffered for unreachable peers to the nodes that route the
+	// next messages of the same senders, so that the next messages cannot overtake them. owners
+	// maps each sender to that node. The messages stay here if that node is unreachable too.
 	HandOver(owners map[uint64]uint64)
 	// IsOnlyNode reports whether this node is known to be the only node in the cluster.
 	IsOnlyNode() bool
@@ -189,10 +192,11 @@ type WorkerPeers interface {
 	WhenKnown(done func()) bool
 	// WhenReceived is like WhenKnown for the messages that this node has routed so far.
 	WhenReceived(done func()) bool
-	// IsVacant reports whether the peers may have stopped waiting for this drained node.
+	// IsVacant reports whether this node has told its peers that it is drained and unused. The
+	// peers then do not wait for it to receive subscriptions and retained messages.
 	IsVacant() bool
-	// EndVacancy makes them wait again. It calls done, on any goroutine, once this node has caught
-	// up.
+	// EndVacancy makes the peers wait for this node again. It calls done, on any goroutine, once
+	// this node has received everything that they sent without waiting.
 	EndVacancy(done func())
 	// RequestTakeover asks the peers to close their connections for clientID, so that this node can
 	// accept the client. The user parameter is the client's username. Once the peers have
@@ -657,7 +661,7 @@ func (s *subackTask) RunTask(t *netpoll.Turn) {
 		delete(w.propagating, c)
 	}
 	if len(w.propagating) == 0 {
-		w.propagating = nil // it is large after a storm of subscriptions
+		w.propagating = nil // free the map, which may have grown large
 	}
 	if c.state == connLive {
 		c.replyAfterCommit(w, s.packet, s.done)

@@ -89,7 +89,8 @@ func (t AckTarget) withConnection(c *Connection) AckTarget {
 	return t
 }
 
-// endStoring must be called once for each result of withConnection that reaches a queue.
+// endStoring records that a queue has stored or rejected the message; see expectedResend.unstored.
+// It must be called once for each result of withConnection that reaches a queue.
 func (t AckTarget) endStoring() {
 	if t.unacknowledged {
 		t.resend.unstored.Add(-1)

@@ -43,7 +43,8 @@ func (p *Publication) admit(publisher *Client, capture QueueCapture) error {
 }
 
 // matchesPersistent reports whether a persistent session on this node may have to keep the message.
-// Without a session store, it cannot tell them from the other sessions.
+// Without a session store, it cannot identify persistent sessions, so any matching subscription
+// counts.
 func (p *Publication) matchesPersistent() bool {
 	if p.w.b.sessions != nil {
 		return p.matchesDurable(1)

@@ -81,11 +81,13 @@ func (p *Publication) keepOrder() {
 // that this node serves. If the node loses the shard, the message is requeued for the next owner,
 // like one that a peer has returned, and the publisher stays connected.
 type shardWrite struct {
-	ack      *pendingAck
-	to       *sessionstore.Shard
-	m        *message.Message // has one reference for each outstanding call of Done
-	ticket   session.AckTicket
-	requeued atomic.Bool // once is enough, because the next owner delivers to the whole shard
+	ack    *pendingAck
+	to     *sessionstore.Shard
+	m      *message.Message // has one reference for each outstanding call of Done
+	ticket session.AckTicket
+	// requeued ensures that the message is requeued only once. That is enough, because the next
+	// owner delivers it to all subscribers in the shard.
+	requeued atomic.Bool
 }
 
 // writeTo returns the message's shardWrite for s. The publication must wait for the disk.

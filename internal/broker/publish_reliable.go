@@ -53,8 +53,8 @@ type reliableRouting struct {
 	disconnect message.DisconnectWindow // zero unless the will is retained
 	rankedAt   uint64                   // the current version at the last call of rankWill
 
-	// version is that of a retained message, or 0 if it gets one when it is routed. It is also 0
-	// for a will that is older than the topic's retained message.
+	// version is the version of a retained message, or 0 if the version is assigned during routing.
+	// It is also 0 for a will that is older than the topic's retained message.
 	version uint64
 
 	// These fields are for a message that is in no outbox.

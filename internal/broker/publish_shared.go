@@ -199,7 +199,8 @@ func (p *Publication) passToPeer(g *SharedGroup, s *subscription) bool {
 	if !isFilling || p.w.peers == nil || p.origin != nil || limits.SharedStrategy.IsHash() {
 		return false
 	}
-	b.setBusy(g, true) // first, so that the peer does not pass the message back
+	// Announce this first, so that the peer does not pass the message back.
+	b.setBusy(g, true)
 	b.watchGroup(g)
 	if p.w.peers.CountMembersWithRoom(p.m.Topic, KeyOf(g)) == 0 {
 		return false
@@ -209,7 +210,8 @@ func (p *Publication) passToPeer(g *SharedGroup, s *subscription) bool {
 }
 
 // offerToMember delivers the message to s, even if the publication is restricted to other shards.
-// If mayDecline is set, it returns false instead if s has just left or run out of buffer space.
+// If mayDecline is set, it delivers nothing and returns false when s has just left or run out of
+// buffer space.
 func (p *Publication) offerToMember(s *subscription, mayDecline bool) bool {
 	b, c := p.w.b, owner(s)
 	from, _ := sharedSource(s)
@@ -227,7 +229,9 @@ func (p *Publication) offerToMember(s *subscription, mayDecline bool) bool {
 	place, again, had := p.origin, p.repeat, p.delivered
 	switch {
 	case place == nil || p.w.peers == nil:
-	case c.durable != nil: // the delivery has QoS 0, so the shard need not recognize it
+	// A durable member gets this message at QoS 0 (see atQoS0), so its shard needs no outbox
+	// position to detect a duplicate.
+	case c.durable != nil:
 		p.origin, p.repeat = nil, firstRouting
 	default:
 		p.setOrigin(new(place.OfGroup(from.whole)))
@@ -242,9 +246,10 @@ func (p *Publication) offerToMember(s *subscription, mayDecline bool) bool {
 	return true
 }
 
-// storeInBacklog stores a message that needs a member, and returns true, if its group has a
-// backlog by now. The message was then published before that existed, on a node that lags, or below
-// $SYS, for which publishers look up no backlogs.
+// storeInBacklog stores a QoS 1 or 2 message that has no member yet in its group's backlog. It
+// returns false if the group has no backlog. Publishers normally look up the backlogs before
+// routing. They miss one if it did not exist yet, if their node had not opened it yet, or if the
+// topic is below $SYS, for which they do no lookup.
 func (p *Publication) storeInBacklog(with SharedGroupKey) bool {
 	b := p.w.b
 	if p.m.QoS == 0 || b.queues == nil {

@@ -17,7 +17,8 @@ const (
 	minBalancePause, maxBalancePause = 10 * time.Millisecond, 160 * time.Millisecond
 	// maxMovesPerMember limits the messages that one review moves for each member that has room.
 	maxMovesPerMember = 1024
-	// assumedRemoteRoom replaces it for a member on another node, whose window is unknown.
+	// assumedRemoteRoom is the number of messages that one review moves for each member with room
+	// on another node. The real window of such a member is unknown.
 	assumedRemoteRoom = 64
 )
 
@@ -87,7 +88,7 @@ func (w *Worker) balance(g *SharedGroup) (moved int) {
 			waiting = append(waiting, s)
 		}
 	}
-	isHash := b.SharedStrategy().IsHash() // it may have changed
+	isHash := b.SharedStrategy().IsHash() // the strategy may have changed since watchGroup
 	b.setBusy(g, room == 0 && g.Members.Len() > 0 && !isHash)
 	if isHash {
 		return 0
@@ -128,8 +129,8 @@ func exampleTopic(filter string) []byte {
 }
 
 // measureRoom returns how many messages the member s can receive at once, and whether its session
-// has messages that are not in flight. It records the result for Publication.hasRoom, and has a
-// member without room watched. The caller must hold the client's mutex.
+// has messages that are not in flight. It records the member's window for Publication.hasRoom. If
+// the member has no room, it calls watchGroup. The caller must hold the client's mutex.
 func (b *Broker) measureRoom(s *subscription) (free int, hasQueued bool) {
 	c := owner(s)
 	from, _ := sharedSource(s)

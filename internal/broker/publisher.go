@@ -34,14 +34,15 @@ type publisherState struct {
 	// heldBytes is the size of the publisher's topic aliases and delayed responses.
 	heldBytes   atomic.Uint32
 	reviewCount uint32 // AccessControl.recheckCount when access was derived
-	// isUnflushed is set while a message may still be on its way. hasQoS0 is set if that may be one
-	// that has no acknowledgement.
+	// isUnflushed is set while a published message may not have reached all its destinations.
+	// hasQoS0 is set if such a message may have QoS 0. No acknowledgement shows when a QoS 0
+	// message has arrived, so a flush must then request receipts from the peers.
 	isUnflushed, hasQoS0 bool
 	// isHandedOver is set while the owner may publish for the client, because no buffer of this
 	// node holds an earlier message.
 	isHandedOver bool
-	isFlushing   bool // the input waits in Worker.flushes
-	isWatched    bool // it is in Worker.publishers
+	isFlushing   bool // input is paused for an entry in Worker.flushes
+	isWatched    bool // the tracker is in Worker.publishers
 	repeats      bool // see Connection.isRepeated
 }
 
@@ -81,7 +82,8 @@ func (k *connectionTracker) readPublishes(w *Worker, b []byte, isAttached bool) 
 			return used, 0, err
 		}
 	}
-	// It loses its place in the input; a second PINGRESP is harmless.
+	// The owner consumes the next bytes, which invalidates the position of the publisher's scan for
+	// pings. Restart the scan. A PINGREQ may then be answered twice, which is harmless.
 	if p := k.publisher; p != nil {
 		p.rare.lookahead.scanned, p.rare.lookahead.pings = 0, 0
 	}
@@ -90,8 +92,9 @@ func (k *connectionTracker) readPublishes(w *Worker, b []byte, isAttached bool) 
 
 var pingreq, pingresp = [2]byte{byte(mqtt.PINGREQ) << 4}, [2]byte{byte(mqtt.PINGRESP) << 4}
 
-// passToOwner returns how many bytes at the start of b the owner may get. Unless those are
-// acknowledgements, it first waits until the earlier messages have arrived.
+// passToOwner returns how many bytes at the start of b may be forwarded to the session's owner.
+// Acknowledgements may be forwarded at once. For any other packet, passToOwner pauses the socket
+// and returns 0 until the client's earlier messages are flushed.
 func (k *connectionTracker) passToOwner(w *Worker, b []byte, isAttached bool) (n int) {
 	for n < len(b) && isAck(mqtt.Type(b[n]>>4)) && !k.ViaOwner {
 		h, ok, err := mqtt.ParseHeader(b[n:])
@@ -113,7 +116,9 @@ func (k *connectionTracker) passToOwner(w *Worker, b []byte, isAttached bool) (n
 	case !isAttached:
 		return len(b)
 	case !k.isFlushed(goal):
-		if isLeaving && k.hasWill { // the client may connect again before the flush has ended
+		// Have the owner discard the will now. The client may reconnect before the flush has ended,
+		// and that takeover would publish the will.
+		if isLeaving && k.hasWill {
 			proxy.DiscardWill(w.turn, k.socket)
 		}
 		k.pause()
@@ -136,7 +141,8 @@ func (k *connectionTracker) passToOwner(w *Worker, b []byte, isAttached bool) (n
 }
 
 // isNormalDisconnect reports whether the DISCONNECT at the start of b is complete and valid, and
-// discards the will ([MQTT-3.14.4-3]).
+// has the reason code Normal disconnection (0x00). Such a packet discards the will
+// ([MQTT-3.14.4-3]).
 func (k *connectionTracker) isNormalDisconnect(w *Worker, b []byte) bool {
 	h, ok, _ := mqtt.ParseHeader(b)
 	p := &w.disconnect
@@ -148,8 +154,8 @@ func (k *connectionTracker) pause() {
 	k.socket.HoldClose()
 }
 
-// resumeInput has the socket's handler read the input again, unless that has its own reason to
-// wait.
+// resumeInput resumes reading from the socket, unless the socket's handler has its own reason to
+// keep it paused.
 func (k *connectionTracker) resumeInput() {
 	switch h := k.socket.Handler().(type) {
 	case nil:
@@ -164,7 +170,8 @@ func (k *connectionTracker) resumeInput() {
 	}
 }
 
-// lookAhead reads from a socket that has no owner, which is needed to process a close.
+// lookAhead resumes reading from a socket whose session has no owner. It uses LookAhead, which
+// postpones a close by the client, because only an owner can process that close.
 func (k *connectionTracker) lookAhead() {
 	k.socket.Resume()
 	k.socket.LookAhead()
@@ -216,7 +223,9 @@ func (k *connectionTracker) ensurePublisher(w *Worker) *publisher {
 	client := &p.ownClient
 	client.sess = session.NewPublisher(k.limits, k.clientID, k.negotiated, k.InboundAliases())
 	client.activeConn = &p.Connection
-	client.setFlag(holdsWindows, true) // the socket's timer belongs to its handler
+	// Setting this flag keeps noteWindowUse from resetting the socket's timer, which belongs to the
+	// socket's handler. watchPublisher frees the window instead.
+	client.setFlag(holdsWindows, true)
 	p.becomeLive(client)
 	p.applyAccess(w)
 	k.publisher = p
@@ -272,8 +281,8 @@ func (c *Connection) notePublisherFailure() {
 	}
 }
 
-// endPublisher stops the publisher's reading, if there is one. Its messages are still acknowledged,
-// and a failure still closes the socket.
+// endPublisher stops the connection's publisher, if there is one, from reading. The messages that
+// it has read are still acknowledged, and a failure of one still closes the socket.
 func (k *connectionTracker) endPublisher(w *Worker) {
 	if p := k.publisher; p != nil {
 		p.rare.isStopped = true
@@ -316,8 +325,9 @@ func (b *Broker) releaseIdlePublishers(t *netpoll.Turn) {
 	clear(list[len(w.publishers):])
 }
 
-// takeOverFromPublisher lets a connection that was just attached on this node continue after its
-// publisher. Both have the same routes, so it waits only for the outcomes of the messages.
+// takeOverFromPublisher switches from the publisher to c, which was just attached to its session on
+// this node. Messages from both take the same routes, so no flush is needed. Reading is only paused
+// until each of the publisher's messages has an outcome.
 func (c *Connection) takeOverFromPublisher(w *Worker) {
 	k := c.rare.tracker
 	k.endPublisher(w)
@@ -336,9 +346,10 @@ func (c *Connection) takeOverFromPublisher(w *Worker) {
 	}})
 }
 
-// whenPublisherStopped calls done on the connection's loop, once its publisher on another node has
-// stopped, and its will could not overtake a message. An owner calls it before it closes a
-// connection. The connection may have closed by then.
+// whenPublisherStopped calls done on the connection's loop once the connection's publisher on
+// another node has stopped and is flushed. The session's owner calls it before it closes a
+// connection, so that the will cannot overtake the client's last messages. The connection may
+// already be closed when done runs.
 func (c *Connection) whenPublisherStopped(w *Worker, done func(*Worker)) {
 	if c.state != connLive || c.tracking != trackedByProxy {
 		done(w)
@@ -348,7 +359,8 @@ func (c *Connection) whenPublisherStopped(w *Worker, done func(*Worker)) {
 		r.afterPublisherStop = new([]func(*Worker))
 		proxy.StopPublisher(w.turn, c.conn)
 		loop := c.conn.Loop()
-		time.AfterFunc(proxy.Timeout, func() { loop.Do(c.finishPublisherStop) }) // it may be frozen
+		// The timer limits the wait, in case the node with the socket does not respond.
+		time.AfterFunc(proxy.Timeout, func() { loop.Do(c.finishPublisherStop) })
 	}
 	*c.rare.afterPublisherStop = append(*c.rare.afterPublisherStop, done)
 }

@@ -17,12 +17,15 @@ import (
 type flushGoal uint8
 
 const (
-	// flushReceived leaves them, because the owner publishes nothing for the client.
+	// flushReceived leaves the buffered messages on this node. It is used if the session's owner
+	// publishes nothing for the client that could overtake them.
 	flushReceived flushGoal = iota
-	// flushHandedOver passes them to the owner, which routes all later messages of the connection.
+	// flushHandedOver passes the buffered messages to the owner, which routes all later messages of
+	// the connection.
 	flushHandedOver
-	// flushUnbuffered waits until they are sent or dropped. It precedes a will, for which no client
-	// waits. A handover could reorder them with the messages of the client's next connection.
+	// flushUnbuffered waits until the buffered messages are sent or dropped. It is used before a
+	// will is published, where the delay holds up no client. Handing the messages over instead
+	// could reorder them with the messages of the client's next connection.
 	flushUnbuffered
 )
 
@@ -42,7 +45,7 @@ type pendingFlush struct {
 	tracker *connectionTracker
 	goal    flushGoal
 	done    func(*netpoll.Turn)
-	until   func() bool // if it is set, done waits for it instead of a flush
+	until   func() bool // if not nil, done runs once this returns true, without a flush
 }
 
 // flushPollInterval is how often an event loop checks its pending flushes.
@@ -68,7 +71,8 @@ func (w *Worker) handOverBuffered() {
 		case f.goal != flushHandedOver || f.tracker.publisher.isBusy():
 		case proxy.IsProxied(f.tracker.socket) && f.tracker.Owner != 0:
 			owners[session.SenderOf(f.tracker.clientID)] = f.tracker.Owner
-		case !proxy.IsProxied(f.tracker.socket): // the session has moved; its next owner gets them
+		// The session has moved. A later flush hands the messages to its next owner.
+		case !proxy.IsProxied(f.tracker.socket):
 			f.goal = flushReceived
 		}
 	}
@@ -77,13 +81,17 @@ func (w *Worker) handOverBuffered() {
 	}
 }
 
-// awaitsBuffers reports whether the owner cannot publish for the client yet. An owner that has had
-// no link to this node must catch up first, or its retained messages could rank below earlier ones.
+// awaitsBuffers reports whether the session's owner must not publish for the client yet. That is
+// the case while this node buffers messages of the client, or any messages for the owner. An owner
+// that has had no link to this node must catch up first. Otherwise the retained messages that it
+// publishes could get lower versions than earlier ones.
 func (k *connectionTracker) awaitsBuffers() bool {
 	return k.b.peers.BuffersFor(k.Owner) || k.b.peers.BuffersMessagesOf(session.SenderOf(k.clientID))
 }
 
-// advanceFlushes requests one receipt from each peer for all flushes whose messages have left.
+// advanceFlushes completes the pending flushes whose messages have left this node, and schedules
+// another check for the rest. If receipts from the peers are needed, those flushes share one
+// request to each peer.
 func (b *Broker) advanceFlushes(t *netpoll.Turn) {
 	w, loop := b.worker(t), t.Loop()
 	var sent, local []pendingFlush

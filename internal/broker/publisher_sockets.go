@@ -13,11 +13,13 @@ import (
 )
 
 // socketRegistry finds the connections that can have a publisher, by client ID. A connection that
-// may have been replaced publishes only through the owner of its session, which knows. The registry
-// is safe for concurrent use, and its mutexes are leaves.
+// may have been replaced publishes only through the owner of its session, because only the owner
+// knows which connection is current. The registry is safe for concurrent use, and its mutexes are
+// leaves.
 type socketRegistry struct {
-	// declaredDeadAt is a connection number from after the peers last declared this node dead. They
-	// announce no connections to a dead node.
+	// declaredDeadAt is a connection number from after the peers last declared this node dead.
+	// Peers announce no connections to a dead node, so any connection with a lower number may have
+	// been replaced.
 	declaredDeadAt atomic.Uint64
 
 	shards [256]socketShard
@@ -112,7 +114,8 @@ func (r *socketRegistry) release(clientID, user string, done func()) {
 }
 
 // whenDisconnectArrived calls done once the owner has the client's DISCONNECT, if there is one, or
-// can no longer get it. A takeover that came first would publish the will.
+// can no longer get it. If a takeover reached the owner before the DISCONNECT, the owner would
+// publish the will.
 func (k *connectionTracker) whenDisconnectArrived(w *Worker, done func()) {
 	hasArrived := func() bool { return !k.IsLeaving() || !proxy.IsProxied(k.socket) }
 	if hasArrived() {

@@ -191,7 +191,8 @@ func TestPublisherLearnsItsNewConnectionNumber(t *testing.T) {
 	}
 }
 
-// The owner's close does not reach a client that has stopped reading.
+// A kick must stop the publisher explicitly, because the owner's closing of the stream does not
+// reach a client that has stopped reading.
 func TestKickStopsAPublisherWithoutAWill(t *testing.T) {
 	c := newProxiedClient(t)
 	k := c.edge.sockets.findReplaced("camera", "")
@@ -205,7 +206,7 @@ func TestKickStopsAPublisherWithoutAWill(t *testing.T) {
 	}
 }
 
-// The owner of the session never sees this memory.
+// The node with the socket reclaims a publisher's memory, which the session's owner never sees.
 func TestMemoryIsReclaimedFromAPublisher(t *testing.T) {
 	for name, hoard := range map[string]func(c *proxiedClient){
 		"incomplete packet": func(c *proxiedClient) {
@@ -236,8 +237,8 @@ func TestMemoryIsReclaimedFromAPublisher(t *testing.T) {
 	}
 }
 
-// The answer to a takeover request travels apart from the stream, and would let the owner publish
-// the will.
+// The response to a takeover request is not ordered with the proxy stream. If it arrived before the
+// DISCONNECT, the owner would publish the will.
 func TestReleaseWaitsUntilTheOwnerHasTheDisconnect(t *testing.T) {
 	c := newProxiedClient(t)
 	loop := c.edge.sockets.findReplaced("camera", "").socket.Loop()

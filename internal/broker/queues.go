@@ -29,17 +29,19 @@ type Queues interface {
 	// HasBacklog reports whether the group of a shared subscription's filter has a backlog.
 	HasBacklog(filter string) bool
 	// StoreInBacklog stores m in the backlog of the named group, and reports whether there is one.
-	// If so, it calls begin, and later passes the outcome to its result, on any goroutine. Unless
-	// the publisher would resend m, it retries after a failure.
+	// If so, it calls begin, and later calls the function that begin returned with the outcome, on
+	// any goroutine. isResent is true if the publisher resends m after a failure. Otherwise
+	// StoreInBacklog retries by itself.
 	StoreInBacklog(name string, m *message.Message, isResent bool, begin func() (done func(isStored bool))) bool
-	// Claim calls done, on any goroutine, with whether the claim is the first for its message. The
-	// caller must not hold a client's mutex. A final claim cannot be given back.
+	// Claim claims a QoS 2 message of a backlog for one session. It calls done, on any goroutine,
+	// with isWon set if no other claim for the message came first. If isFinal is set, Unclaim
+	// cannot return the message afterwards. The caller must not hold a client's mutex.
 	Claim(claim *session.Claim, isFinal bool, done func(isWon bool))
-	// Unclaim is like Claim, and gives the unsent message of a claim that was won back to its
-	// backlog. isKept is true if that is no longer possible.
+	// Unclaim returns the unsent message m of a won claim to its backlog. It is called like Claim.
+	// isKept is true if the message cannot be returned, and so stays with the session.
 	Unclaim(claim *session.Claim, m *message.Message, done func(isKept bool))
-	// HoldsTenantMessages reports whether a queue outside the tenants has, or will get, their
-	// messages.
+	// HoldsTenantMessages reports whether the named queue, which belongs to no tenant, holds or can
+	// receive messages of tenants.
 	HoldsTenantMessages(name []byte) bool
 	// MemoryByTenant estimates the bytes that the queues of each tenant use on this node.
 	MemoryByTenant() map[tenant.ID]int64
@@ -64,8 +66,9 @@ type WorkerQueues interface {
 	Relay(m *message.Message, backlogs []*queues.Queue, by queues.Publisher, dedupOrigin partition.DedupOrigin, to AckTarget) bool
 	// Throttle pauses reading from a publisher while too many queue writes are pending.
 	Throttle(connection *Connection)
-	// JoinGroup completes an accepted shared subscription, and returns true, if that needs no wait.
-	// packetID is that of the SUBSCRIBE.
+	// JoinGroup adds the client to the group of an accepted shared subscription, and returns true.
+	// If that would require waiting, it returns false, and the filter must be passed to Subscribe.
+	// packetID is the packet identifier of the SUBSCRIBE.
 	JoinGroup(c *Client, filter string, packetID uint16) bool
 	// Subscribe processes the queue filters of a SUBSCRIBE, and those for which JoinGroup returned
 	// false, and then sends the SUBACK. queueIndexes lists the indexes of those filters, and codes
@@ -158,7 +161,8 @@ func (b *Broker) isQueueTopic(topic []byte) bool {
 	return b.queues != nil && bytes.HasPrefix(topic, queuePrefix)
 }
 
-// isQueueOfTenantMessages reports whether a topic names a queue of Queues.HoldsTenantMessages.
+// isQueueOfTenantMessages reports whether a topic names a queue for which
+// Queues.HoldsTenantMessages is true.
 func (b *Broker) isQueueOfTenantMessages(topic []byte) bool {
 	if !b.isQueueTopic(topic) {
 		return false

@@ -83,7 +83,7 @@ func (f *forwardedConnect) Prepare(t *netpoll.Turn, discards bool) ([]byte, prox
 		f.connect.resume(w, nil) // refuses the client
 		return nil, nil
 	}
-	f.connect.refuseIfReplaced() // the owner may not know yet
+	f.connect.refuseIfReplaced() // the owner may not know of the replacement yet
 	header, err := f.encodeHeader(discards)
 	if err != nil {
 		c.Log(slog.LevelError, "failed to forward the client to the node that owns its session", "client", f.connect.id(), "error", err)
@@ -288,7 +288,8 @@ func (s ownedSessions) SetTopicAlias(handler netpoll.Handler, alias uint16, topi
 		p.Properties.Has, p.Properties.TopicAlias = p.Properties.Has.With(mqtt.PropTopicAlias), alias
 		c.client.mu.Lock()
 		defer c.client.mu.Unlock()
-		_ = c.client.sess.ResolveAlias(&p) // the packet that uses an invalid alias is refused
+		// Ignore an invalid alias here. The PUBLISH that uses it is refused later.
+		_ = c.client.sess.ResolveAlias(&p)
 	}
 }
 

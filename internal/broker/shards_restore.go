@@ -266,8 +266,9 @@ func (r *shardRestorer) Session(sid uint64, n *session.Snapshot) error {
 
 // displace removes a registered client that has the identifier of a stored session. A CONNECT in
 // progress then looks the client up again. displace returns false if the registered client is
-// newer: it is connected, or it has a later stored session. Another user's unprobed connect does
-// not replace a session that was connected, and is evicted.
+// newer: it is connected, or it has a later stored session. As an exception, another user's clean
+// session does not replace a stored session whose connection can be reattached. That user was
+// accepted by an unprobed connect (see handshake_unprobed.go), and is disconnected.
 func (r *shardRestorer) displace(c *Client, sid uint64, n *session.Snapshot) bool {
 	isStored := func(c *Client) bool { return c.durable != nil && c.durable.shard == r.shard }
 	removed := r.b.clients.remove(c, func(c *Client) bool {

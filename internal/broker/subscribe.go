@@ -32,7 +32,8 @@ func (c *Connection) onSubscribe(w *Worker, h mqtt.Header, body []byte) error {
 	}
 	ack := &w.suback
 	ack.PacketID, ack.Codes = p.PacketID, ack.Codes[:0]
-	// These hold the indexes of the filters that refer to queues, and that wait for a backlog.
+	// ofQueues holds the indexes of the filters that refer to queues. ofBacklogs holds those of the
+	// shared subscriptions that must wait to join their group's backlog.
 	var ofQueues, ofBacklogs []int
 	done := (*Connection).pump
 	for i := range p.Subscriptions {
@@ -74,8 +75,8 @@ func (c *Connection) onSubscribe(w *Worker, h mqtt.Header, body []byte) error {
 	return nil
 }
 
-// afterSuback returns the action that follows the SUBACK with the given packet identifier, if that
-// may have added consumers.
+// afterSuback returns the callback to run after the SUBACK with the given packet identifier. The
+// callback starts delivery to the consumers that the SUBSCRIBE has added.
 func afterSuback(id uint16) func(*Connection, *Worker) {
 	return func(c *Connection, w *Worker) {
 		c.client.mu.Lock()

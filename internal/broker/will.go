@@ -143,7 +143,9 @@ func (ws *Wills) countWill(w *Worker, client string, m *message.Message) {
 	w.Count(WillsPublished, 1)
 	if t, _ := tenant.Split(client); t != "" {
 		w.billReceived(t, 1, len(m.Payload))
-		if quotas := ws.b.o.Quotas; !quotas.Empty() { // it cannot wait, so later publishes do
+		// A will is never delayed or rejected by a rate limit. It is still charged, which delays
+		// the tenant's later publishes.
+		if quotas := ws.b.o.Quotas; !quotas.Empty() {
 			quotas.ChargeTenant(t, m.Size(), w.turn.Awake(), false)
 		}
 	}

@@ -193,8 +193,9 @@ func (r *shardRestorer) postponeRestoredWill(c *Client, n *session.Snapshot) int
 	return grace.Milliseconds()
 }
 
-// inferDisconnect returns when the connection of a session that was stored as connected has ended.
-// That was before the previous owner was lost if an earlier failure took its socket.
+// inferDisconnect estimates when the connection ended for a session that was stored as connected.
+// Normally that is when the shard's previous owner was lost. It is earlier if the node with the
+// socket had failed before that.
 func (r *shardRestorer) inferDisconnect(n *session.Snapshot) message.DisconnectWindow {
 	window := r.disconnect
 	if n.Token != 0 && n.LastSeen.ConnectedAt != 0 && r.b.peers != nil {

@@ -127,7 +127,8 @@ func (o *reliableRouting) rankWill() error {
 	isOwn := stored != nil && stored.Sender == o.m.Sender
 	newerFrom := o.disconnect.Earliest
 	o.version, o.rankedAt = o.disconnect.Latest|willVersionBit, o.b.Retained.nextVersion()
-	// An unprobed connect does not wait for the will. The lost connection had ended by then.
+	// An unprobed connect (see handshake_unprobed.go) does not wait for the will. The lost
+	// connection had ended by the time of that connect, so the will must not get a later version.
 	unprobed := o.b.unprobed.latest(o.m.Sender)
 	if unprobed > o.disconnect.Earliest {
 		o.version = min(o.version, unprobed|willVersionBit)
@@ -152,7 +153,7 @@ func (o *reliableRouting) rankWill() error {
 }
 
 // mayFollowNewer reports whether a destination may have received the retained will after a newer
-// message. That needs a late will, or a disconnect at an uncertain time.
+// message. That is possible only if the will is late, or the time of the disconnect is uncertain.
 func (o *reliableRouting) mayFollowNewer() bool {
 	return o.disconnect.Latest != 0 && (o.isLate() || o.disconnect.Earliest != o.disconnect.Latest)
 }

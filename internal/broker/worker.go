@@ -90,7 +90,7 @@ type Worker struct {
 	reattachQueues [sessionstore.Shards]*reattachQueue
 	publishers     []*connectionTracker // see watchPublisher
 	flushes        []pendingFlush
-	propagating    map[*Connection]int // SUBACKs that wait for the peers
+	propagating    map[*Connection]int // number of SUBACKs that wait for the peers
 	trackedPublish mqtt.Publish        // scratch space for connectionTracker
 
 	detailedAck mqtt.Ack

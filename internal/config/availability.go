@@ -89,7 +89,9 @@ func (c *Config) ValidateByScope() (cluster []*Error, node error) {
 	ps := newErrorCollector()
 	c.Completed().check(ps)
 	if cluster = ps.takeClusterErrors(); c.invalid != nil {
-		cluster = c.invalid // these have their origins
+		// Prefer the errors from LoadForNode, which name the file, variable or flag that set each
+		// value.
+		cluster = c.invalid
 	}
 	return cluster, ps.err()
 }

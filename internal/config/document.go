@@ -55,7 +55,8 @@ func (c *Config) Document() Document {
 			d[key] = entryValue
 		case given.reference != "" && given.digest == digestOf(key, f.value):
 			d[key] = encodeValue(reflect.ValueOf(given.reference))
-		// See complete.
+		// Config.complete lowers max_connect_size to max_packet_size. Omit that derived value,
+		// which differs from the default although nobody has set it.
 		case key == "limits.max_connect_size" && !isGiven && c.Limits.MaxConnectSize == c.Limits.MaxPacketSize:
 		case !equalValues(f.value, usual), isGiven && !f.isEmptyText():
 			d[key] = encodeValue(f.value)
@@ -165,7 +166,7 @@ func (d Document) Set(key, value string) error {
 	if len(ps.all) == 0 {
 		c.inheritQueueDefaults(ps)
 		c.recordGiven(ps)
-		delete(d, key) // an empty value is the default
+		delete(d, key) // c.Document omits an empty value, which must remove the old one
 		maps.Copy(d, c.Document())
 	}
 	return ps.err()

@@ -7,11 +7,12 @@ import (
 	"strings"
 )
 
-// ListRisky returns the changes from d to next that are not known to be harmless, sorted by key. It
-// lists an entry that is added or removed without its settings.
+// ListRisky returns the changes from d to next that are not known to be harmless, sorted by key.
+// For an entry that is added or removed, it lists at most the entry itself, and none of its
+// settings.
 func (d Document) ListRisky(next Document) []Change {
 	before, after := d.listFields(), next.listFields()
-	var entry string // the last one that is added or removed
+	var entry string // key of the last entry that is added or removed
 	return slices.DeleteFunc(d.Diff(next), func(c Change) bool {
 		switch {
 		case c.Action == "change":
@@ -37,7 +38,8 @@ func isHarmless(key string, old, next schemaField) bool {
 		zeroIsUnlimited := strings.Contains(old.doc, "0: no limit") || strings.Contains(old.doc, "0: limited only")
 		from, to := old.value.Int(), next.value.Int()
 		return from > 0 && (to > from || to == 0 && zeroIsUnlimited)
-	case old.key == "capture" || old.key == "out" || old.key == "in": // the order matters
+	// The order of these lists matters, so only appending to them is harmless.
+	case old.key == "capture" || old.key == "out" || old.key == "in":
 		from, to := old.value.Interface().([]string), next.value.Interface().([]string)
 		return len(to) >= len(from) && slices.Equal(from, to[:len(from)])
 	case old.key == "paused" && old.value.Kind() == reflect.Bool:

@@ -30,7 +30,8 @@ func (c *Config) newEntry(t reflect.Type) reflect.Value {
 // omits. A variable or a flag may have changed them since newEntry. A dead-letter queue derives
 // them from its source instead.
 func (c *Config) inheritQueueDefaults(ps *errorCollector) {
-	for _, name := range slices.Sorted(maps.Keys(c.Queues.Declared)) { // a source comes first
+	// In sorted order, a source queue is complete before its dead-letter queue inherits from it.
+	for _, name := range slices.Sorted(maps.Keys(c.Queues.Declared)) {
 		q, defaults := c.Queues.Declared[name], fields(reflect.ValueOf(c.Queues.inheritedBy(name)))
 		for i, f := range fields(reflect.ValueOf(&q).Elem()) {
 			if !ps.isPresent("queues.declared." + name + "." + f.key) {

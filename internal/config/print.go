@@ -47,7 +47,8 @@ func (p *yamlPrinter) section(v reflect.Value, path string, depth int) {
 		default:
 			if !f.isEmptyText() || f.allowsEmpty() {
 				fmt.Fprintf(p.w, "%s%s: %s\n", indent, f.key, scalar(f))
-			} else if p.comments { // Load rejects the empty value
+			} else if p.comments {
+				// Print the key as a comment, because Load would reject the empty value.
 				fmt.Fprintf(p.w, "%s# %s:\n", indent, f.key)
 			}
 		}

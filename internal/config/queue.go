@@ -113,8 +113,8 @@ func (q *Queue) ForDeadLetters() Queue {
 	d.ReplicaSync = q.ReplicaSync
 	d.MaxMessageSize = q.MaxMessageSize
 	if q.MaxBytes > 0 {
-		// A small limit on a backlog is no reason to refuse dead letters, which accumulate for
-		// longer.
+		// Dead letters accumulate for longer than the queue's own messages, so a small max_bytes of
+		// the queue must not cause them to be rejected.
 		d.MaxBytes = max(q.MaxBytes, 16*MiB)
 	}
 	// Record the publisher in the dead-letter queue too. Otherwise a client could publish there

@@ -18,7 +18,9 @@ var referenceSyntax = regexp.MustCompile(`^\$\{(env|file):([^}]+)\}$`)
 // givenSetting records that a file, a variable or a flag has set a key.
 type givenSetting struct {
 	reference string // what the value was resolved from, or ""
-	digest    string // of the resolved value, because a program may replace it
+	// digest is that of the resolved value. It detects that Go code has changed the setting after
+	// loading, in which case reference does not apply.
+	digest string
 }
 
 func (c *Config) recordGiven(ps *errorCollector) {

@@ -80,9 +80,9 @@ type Options struct {
 	CheckTopic func(name []byte) error
 	// IsStillAuthorized reports whether the publisher of a retained message may still publish it.
 	IsStillAuthorized func(*message.Message) bool
-	// IsCurrent reports whether the last call of Set has the settings in this node's catalog. It
-	// must not block. Sync waits until that catalog has all changes that were committed before the
-	// call.
+	// IsCurrent reports whether the settings last passed to Set are the current ones in this node's
+	// catalog. It must not block. Sync waits until that catalog has all changes that were committed
+	// before the call.
 	IsCurrent func() bool
 	Sync      func(context.Context) error
 	// Identity identifies the cluster, or the node if it is standalone.
@@ -124,7 +124,7 @@ func (con *Connectors) isOverBudget() bool {
 func shortIdentity(identity string) string { return identity[:min(len(identity), 12)] }
 
 // New returns a set without connectors. routes is the result of NextRoutes for the settings with
-// which they last ran.
+// which the connectors last ran.
 func New(o Options, routes []byte) *Connectors {
 	s := &Connectors{o: o, self: shortIdentity(o.Identity), routes: decodeRoutes(routes), retiring: map[string]chan struct{}{}}
 	s.all.Store(new([]*connector))
@@ -187,8 +187,8 @@ func (con *Connectors) retire(c *connector) {
 	}()
 }
 
-// start starts a connector, after its predecessor has stopped. If resync is true, it resends the
-// retained messages.
+// start starts a connector. The connector sends nothing until a retiring one with the same name has
+// stopped. If resync is true, it resends the retained messages.
 func (con *Connectors) start(name string, k config.Connector, resync bool) *connector {
 	in, _ := config.ParseInRoutes(k.In, kindOf(&k).hasNamedTopics) // already validated
 	c := &connector{Name: name, o: k, set: con, in: in, removed: con.listRemovedRoutes(name), resync: make(chan struct{}, 1)}

@@ -273,7 +273,7 @@ type trialConditions struct {
 	bound        uint64                            // exclusive limit of the offsets
 	isScoutReady bool                              // trialSendScouted is possible
 	canScan      bool                              // trialScan is possible
-	isConcurrent bool                              // the sink tells which request has failed
+	isConcurrent bool                              // the sink reports which request failed
 	jitter       func(time.Duration) time.Duration // varies the pause between rounds
 }
 

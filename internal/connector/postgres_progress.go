@@ -103,7 +103,9 @@ type writtenMark struct {
 	offset uint64
 }
 
-// recordSent records a written message. If that was delayed or retried, it is retained from now on.
+// recordSent records that the message at offset was written. A delayed or retried message is
+// written after messages with higher offsets. The marks and the checkpoint are then lowered to its
+// offset, so that the queue retains it too.
 func (w *writeRecord) recordSent(offset uint64) {
 	w.end = max(w.end, offset+1)
 	for i := len(w.marks) - 1; i >= 0 && w.marks[i].offset > offset; i-- {

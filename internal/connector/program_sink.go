@@ -88,8 +88,9 @@ func (p *programSink) err() error             { return p.closeErr }
 // close closes the program's standard input, and kills the program and its children if they have
 // not exited after one second.
 func (p *programSink) close() {
-	_ = p.in.Close()                                                  // it may have exited
-	kill := time.AfterFunc(time.Second, func() { _ = p.out.Close() }) // makes read call terminate
+	_ = p.in.Close() // fails if the program has already exited
+	// Closing the output ends the method read, which then terminates the program.
+	kill := time.AfterFunc(time.Second, func() { _ = p.out.Close() })
 	p.running.Wait()
 	kill.Stop()
 }

@@ -559,7 +559,8 @@ func (ps *partitionSender) nextBatch(toSend []*outgoingMessage, expiredResults [
 			add(m)
 		}
 	}
-	// The limit serves to split batches, and a message that hangs would use it up.
+	// inFlightLimit lowers the window in order to split failing batches. A sink with one message in
+	// each request has no batches, and one hanging message could fill the lowered window.
 	if !ps.sendsSingly {
 		window = d.inFlightLimit(window)
 	}
@@ -639,7 +640,8 @@ func (ps *partitionSender) handleResults(list []sendResult, onSettled func()) {
 		ps.releaseFirst()
 	}
 	ps.sent = max(ps.sent, ps.first)
-	// Stuck keys can keep the buffer more than half full.
+	// Delivery normally resumes when the buffer is half empty. With key shares it resumes at once,
+	// because stuck keys can keep the buffer more than half full.
 	room := ps.fullAt > 0 && (isByKey || ps.next-ps.first <= ps.capacity()/2 && ps.bytes <= ps.fullAt/2)
 	if room {
 		ps.fullAt = 0
@@ -659,7 +661,9 @@ func (ps *partitionSender) handleResults(list []sendResult, onSettled func()) {
 	}
 	if room || keyWantsMore {
 		ps.consumer.NotifyRoom(ps.p)
-		ps.p.Wake() // the result of the scout's message settles nothing
+		// NotifyRoom needs a later Pump. The result of the scout's message settles nothing, and so
+		// would not cause one.
+		ps.p.Wake()
 	}
 	switch {
 	case onSettled != nil || has >= maxWindow/2 || keyWantsMore:

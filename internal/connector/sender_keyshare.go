@@ -5,12 +5,14 @@ import (
 	"github.com/millrace-mq/millrace/internal/store/partition"
 )
 
-// A webhook sends its keys independently of each other, so one key can be slow or stuck. Such a key
-// must not use up the sender's buffer. It gets only a share, and its other messages wait in the
-// queue. The messages that are finished behind it leave the buffer at once.
+// A webhook sends the messages of each partition key independently, so one key can be slow or
+// stuck. Such a key must not use up the sender's buffer. It gets only a share of the buffer, and
+// its other messages wait in the queue. Finished messages of other keys leave the buffer at once,
+// even if a stuck message precedes them.
 
 const (
-	// minKeyShare lets about defaultConcurrency keys fill their shares of maxWindow.
+	// minKeyShare is chosen so that the shares of about defaultConcurrency keys add up to
+	// maxWindow.
 	minKeyShare = 16
 	maxKeyBytes = 2 * maxBatchBytes
 )
@@ -36,8 +38,9 @@ type keyUsage struct {
 	isWaiting       bool // the queue holds back a message of the key
 }
 
-// admit counts m, unless its key has used up its share. stored is the key that the queue knows. It
-// differs if partition_key has changed, and the queue then cannot hold back the right messages.
+// admit counts m and returns true, unless m's key has used up its share. stored is the key under
+// which the queue has stored m. It differs from m.key if partition_key has changed since. The queue
+// then cannot hold back the right messages, so m is admitted without being counted.
 func (s *keyShares) admit(m *outgoingMessage, stored partition.KeyHash) bool {
 	if m.isInKeyShare = s.limit > 0 && stored != 0 && uint64(stored) == m.key; !m.isInKeyShare {
 		return true
@@ -85,7 +88,9 @@ func (ps *partitionSender) closeGaps() {
 		case !m.done:
 			to--
 			ps.ring[(i-1)%ps.capacity()], ps.ring[to%ps.capacity()] = ps.slot(to), m
-		case i > ps.sent: // sent in a trial; the messages before it move up
+		case i > ps.sent:
+			// m was sent ahead of ps.sent in a trial. Moving it to the front shifts the messages
+			// before it by one slot.
 			sent++
 		}
 	}

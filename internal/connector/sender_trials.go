@@ -94,7 +94,8 @@ func (ps *partitionSender) handleFailedRequest(ctx context.Context, s sink, fail
 	ps.mu.Lock()
 	ps.rewind()
 	v := ps.diagnosis.recordFailedRequest(ps.view(), failure, time.Now())
-	// The experiments take many more timeouts, and nothing is delivered meanwhile.
+	// Report the connection as down after repeated timeouts. The diagnosis would take many more
+	// timeouts to confirm that, and nothing is delivered meanwhile.
 	if errors.Is(failure, errNoResponse) && ps.diagnosis.failures > 1 {
 		ps.down = true
 		ps.recordFailure(failure)

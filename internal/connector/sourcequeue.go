@@ -32,7 +32,8 @@ type sourceQueue struct {
 
 	// Signaled when a message without a route is held back.
 	held chan struct{}
-	// confirmedAt is a node time after which the routes were still those of the cluster.
+	// confirmedAt is the node time at which retryHeld began its last successful check that this
+	// node has the cluster's current routes.
 	confirmedAt atomic.Int64
 }
 
@@ -209,8 +210,10 @@ func (s *sourceQueue) Deliver(p *queues.Partition, d *partition.Delivery) partit
 func (s *sourceQueue) handleUnrouted(p *queues.Partition, d *partition.Delivery) partition.OfferResult {
 	name := s.appendName(nil, d.Message.Topic)
 	matches := func(filter string) bool { return topic.Match([]byte(filter), name) }
-	// The publisher's node may have had a new route before this one, so the routes are confirmed
-	// first. A publisher to another queue does not depend on the routes.
+	// The publisher's node may have applied a new route that this node does not have yet. Hold the
+	// message until retryHeld has confirmed that the routes are current. Only the connector's own
+	// queue needs a confirmation for each message's time, because what other queues store does not
+	// depend on the routes.
 	if !s.c.set.o.IsCurrent() || s.isOwnQueue() && d.Time >= s.confirmedAt.Load() {
 		wake.Signal(s.held)
 		return partition.NoRoom

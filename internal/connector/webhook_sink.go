@@ -198,7 +198,8 @@ func (s *webhookSink) complete(lanes []*lane, list []*outgoingMessage, err error
 		s.concurrency = min(s.concurrency+1, s.maxRequests())
 		s.finish(lanes, list)
 	} else if isSuspect := list[0].isRetriedAlone; s.failure == nil || s.isSuspectsFailure {
-		// The failure of another message puts the endpoint in doubt, and clears the suspect.
+		// The failure of an ordinary message replaces that of a suspect (see diagnosis), because it
+		// shows that the endpoint may be at fault instead of the suspect.
 		s.failure, s.isSuspectsFailure = s.classify(err, list), isSuspect
 		if !isSuspect {
 			s.concurrency = max(1, s.concurrency/2)

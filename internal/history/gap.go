@@ -80,8 +80,8 @@ const (
 	// lossOfFilter marks a period in which the node did not record the topics that match a filter.
 	// The prefix field holds the filter.
 	lossOfFilter
-	// recordOfMembers marks a record that is no loss, and whose time range is empty. The prefix
-	// field lists the cluster's nodes at that time, as uvarints.
+	// recordOfMembers marks a record that describes the cluster's membership instead of a loss. Its
+	// time range is empty. The prefix field lists the cluster's nodes at that time, as uvarints.
 	recordOfMembers
 	// maxTopicLosses limits per-topic loss records. Until a block has this many records, each topic
 	// gets its own. After that, topics can share a record with a common prefix.

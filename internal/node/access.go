@@ -54,7 +54,8 @@ func loginOptions(cfg *config.Config) access.LoginOptions {
 	return o
 }
 
-// retireUnusedFiles renames the files of ListUnusedFiles.
+// retireUnusedFiles appends ".unused" to the names of the outdated password and ACL files in the
+// data directory, so that they cannot take effect again; see configuration.Own.ListUnusedFiles.
 func (n *Node) retireUnusedFiles(own *configuration.Own) error {
 	if !n.hasDataDir {
 		return nil
@@ -117,7 +118,7 @@ func openAccess(cfg *config.Config, log *slog.Logger, o *options) (defaultAccess
 	if o.access != nil && o.forwarded == nil && cfg.Cluster.Address != "" {
 		return defaultAccess{}, errNoForwardedRights
 	}
-	// Until Node.configure.
+	// Refuse all clients until Node.configure applies the access settings.
 	l, err := access.OpenLogins(access.LoginOptions{Anonymous: access.AnonymousNobody}, log)
 	if err != nil {
 		return defaultAccess{}, err

@@ -24,9 +24,9 @@ import (
 // This file puts the catalog's version of the cluster settings into effect. A start, a reload and a
 // change through any node all end in applySettings.
 
-// configure seeds the cluster settings if this node's decide, and gives the components the settings
-// to start with. It returns the routes that the connectors had before. Sessions must not have been
-// restored yet.
+// configure commits this node's own cluster settings if it is standalone or creates the cluster;
+// see configuration.VersionStore.Seed. It then gives the components the settings to start with. It
+// returns the routes that the connectors had before. Sessions must not have been restored yet.
 func (n *Node) configure(ctx context.Context) (previousRoutes []byte, err error) {
 	n.reload.Lock()
 	defer n.reload.Unlock()
@@ -120,7 +120,7 @@ func (n *Node) applySettings(ctx context.Context, own *configuration.Own, state 
 	}
 	if err = n.store.Queues.AwaitCatalog(ctx); err != nil && !n.settings.IsStandalone {
 		n.log.Warn("a queue of the cluster settings is not available yet", "error", err)
-		err = nil // it depends on other nodes, and is retried
+		err = nil // the queue waits for other nodes, and opening it is retried
 	}
 	if !isStarting {
 		n.bans.SetFlappingPolicy(flappingPolicy(cfg))
@@ -148,7 +148,8 @@ func (n *Node) applySettings(ctx context.Context, own *configuration.Own, state 
 	return admin.ReloadReport{Applied: c.taken, RestartRequired: c.restart, Unavailable: n.status.Load().Unavailable}, err
 }
 
-// connectorsToRun omits the connectors without a URL. One that only lacks a file reports that
+// connectorsToRun returns the connectors that this node starts. It omits those whose URL is an
+// unresolved reference. A connector that only lacks a file is started, and reports the error
 // itself.
 func connectorsToRun(cfg *config.Config) map[string]config.Connector {
 	if !cfg.Node.RunConnectors {
@@ -225,7 +226,7 @@ func (n *Node) checkSettingsChange(settings config.Document) (check admin.Config
 	own := n.own.Load()
 	current := n.store.Replicas.Table().Configuration.Current().Settings
 	if configuration.CheckReferences(settings, current, own.Config) != nil {
-		// The operator may have edited the node's file without a reload.
+		// The node's file may allow the reference after an edit that has not been reloaded yet.
 		edited, err := n.loadOwn()
 		if err == nil {
 			err = configuration.CheckReferences(settings, current, edited)

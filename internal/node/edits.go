@@ -52,9 +52,10 @@ func (n *Node) reviewEdits(own *configuration.Own, ignoresEdits bool) {
 	})
 }
 
-// markRewrittenFiles returns the baseline without the password file and the ACL rules if those were
-// written since the last review. Their content may have changed and changed back, for example when
-// a user that the cluster has is removed from a copy. The caller must hold n.reload.
+// markRewrittenFiles returns the baseline without the keys of the password file and the ACL rules
+// if those files were written since the last review, so that they count as edited. The digest alone
+// can miss an edit: the content may have changed and changed back, for example when an operator
+// adds and applies a user, and then removes that user from the file. The caller must hold n.reload.
 func (n *Node) markRewrittenFiles(own *configuration.Own) configuration.Baseline {
 	baseline, times := maps.Clone(n.baseline), map[string]time.Time{}
 	for key, f := range own.Files {
@@ -81,7 +82,7 @@ func (n *Node) reviewFile() {
 	own, err := nodeConfig{n}.ReadOwn()
 	n.reload.Lock()
 	defer n.reload.Unlock()
-	if err != nil { // a reload reports it
+	if err != nil { // use the last valid configuration; a reload reports the error
 		own = n.own.Load()
 	}
 	n.reviewEdits(own, false)

@@ -52,13 +52,14 @@ func (n *Node) hasUsersOf(t tenant.ID) bool {
 var errCertificatesEscape = errors.New("without the tenant's users, certificates with their names would log in outside the tenant; " +
 	"set access.tenant: ${tenant}, which refuses them")
 
-// certificatesCanEscape reports whether a certificate has a tenant only while its user exists.
+// certificatesCanEscape reports whether a client that logs in with a certificate gets its tenant
+// only from its user. If that user is removed, the certificate logs in outside the tenant.
 func certificatesCanEscape(settings *config.Access) bool {
 	return settings.CertificateUser != "none" && !strings.Contains(settings.Tenant, "${")
 }
 
-// checkRemovedUsers returns an error if edited lacks a user that keeps a certificate inside its
-// tenant. The caller must hold n.reload.
+// checkRemovedUsers returns an error if edited removes a user of a tenant, and a certificate with
+// that user's name could then log in outside the tenant. The caller must hold n.reload.
 func (n *Node) checkRemovedUsers(edited *users.File) error {
 	if !certificatesCanEscape(&n.config.Access) {
 		return nil
@@ -72,8 +73,9 @@ func (n *Node) checkRemovedUsers(edited *users.File) error {
 	return nil
 }
 
-// checkUserRemoval returns an error if the password file has users of a tenant, or if only its
-// users keep certificates inside the tenant.
+// checkUserRemoval returns an error if the users of a tenant cannot be deleted. That is the case if
+// the password file defines one of them, or if their certificates could then log in outside the
+// tenant.
 func (n *Node) checkUserRemoval(t tenant.ID) error {
 	n.reload.Lock()
 	settings, file := n.config.Access, n.applied.users.Name

@@ -11,8 +11,9 @@ import (
 	"github.com/millrace-mq/millrace/internal/platform/secrets"
 )
 
-// This file decides what a missing secret or file means. It is an error in settings that change.
-// Otherwise it makes only its feature unavailable, until it returns.
+// This file handles missing secrets and files. If a change of the settings affects the feature that
+// needs them, the change is rejected. Otherwise only that feature is unavailable, until the secret
+// or file exists again.
 
 // unavailableRetryInterval is how often a node looks for the secrets and files that it lacks.
 const unavailableRetryInterval = 5 * time.Second
@@ -32,7 +33,7 @@ func findUnavailable(cfg *config.Config) map[string]error {
 }
 
 // checkChange returns an error unless this node can change from the current cluster settings to the
-// next ones. cfg is the result of resolving those.
+// next ones. cfg holds the next settings, with their references resolved on this node.
 func checkChange(current, next config.Document, cfg *config.Config) error {
 	errs, unavailable := []error{checkClusterSettings(cfg)}, findUnavailable(cfg)
 	for _, feature := range slices.Sorted(maps.Keys(unavailable)) {

@@ -33,8 +33,9 @@ import (
 type backlogSet struct {
 	router *topic.Router[Queue] // the open backlogs, by their topic filters
 	byID   sync.Map             // the same, as *Queue
-	// ended counts the backlogs that this node has closed, and confirmed is the count at the last
-	// barrier. Other nodes may still write to a backlog that was closed since.
+	// ended counts the backlogs that this node has closed. confirmed is the value of ended when
+	// JoinBacklog last waited for all nodes to apply the catalog. While the two differ, other nodes
+	// may still write to a backlog that has ended.
 	ended, confirmed atomic.Uint64
 	wake             chan struct{}                        // signals endBacklogs; capacity 1
 	reportDeletion   atomic.Pointer[func(string, uint64)] // see OnBacklogDeleted
@@ -95,8 +96,9 @@ func (qs *Set) routeBacklogs(old, now map[string]*Queue) {
 	}
 }
 
-// NewMember returns a consumer for a member of a shared subscription group. Its queue counts as
-// deleted. It is no subscriber until Subscribe, JoinAtOnce or JoinBacklog has made it one.
+// NewMember returns a consumer for a member of a shared subscription group. Its queue is a
+// placeholder that counts as deleted. The consumer does not count as a subscriber until Subscribe,
+// JoinAtOnce or JoinBacklog has made it one.
 func (qs *Set) NewMember(name string, owner any) *Consumer {
 	return &Consumer{Queue: qs.DeletedQueue(name), Group: catalog.BacklogGroup, Owner: owner}
 }
@@ -106,7 +108,8 @@ func (qs *Set) NewMember(name string, owner any) *Consumer {
 func (qs *Set) JoinAtOnce(c *Consumer, needsBacklog bool) bool {
 	name := c.Queue.Name
 	if qs.o.Replicas.Table().FindQueue(name) != nil {
-		// Another subscriber here keeps the backlog from ending.
+		// Joining needs no catalog change if another subscriber on this node has finished joining,
+		// because that subscriber keeps the backlog from being deleted.
 		return qs.find(name) != nil && c.subscribeIf(func(s *subscriberCount) bool { return s.n > s.joining })
 	}
 	b := &qs.backlogs
@@ -117,14 +120,16 @@ func (qs *Set) JoinAtOnce(c *Consumer, needsBacklog bool) bool {
 // messages of the group can reach it. If needsBacklog is set, the group gets a backlog within the
 // limits of by.
 //
-// The error is catalog.ErrTooManyBacklogs, catalog.ErrName, or one of the catalog's log. c is a
-// subscriber even then.
+// The error is catalog.ErrTooManyBacklogs, catalog.ErrName, or an error from the catalog's log. c
+// is a subscriber even then.
 func (qs *Set) JoinBacklog(c *Consumer, needsBacklog bool, by AutoCreator) error {
 	ctx, cancel := context.WithTimeout(qs.stopping, joinTimeout)
 	defer cancel()
 	name := c.Queue.Name
 	if qs.o.Replicas.Table().Configuration.Backlogs.Expiry == 0 {
-		qs.reviewBacklogs(ctx, []string{name}) // a new group must not inherit from an ended one
+		// Delete an abandoned backlog first. With an expiry of 0, a new group must not inherit the
+		// messages of an earlier group with the same name.
+		qs.reviewBacklogs(ctx, []string{name})
 	}
 	qs.subscribers.update(name, c.Group, func(s *subscriberCount) { s.joining++ })
 	defer qs.subscribers.update(name, c.Group, func(s *subscriberCount) { s.joining-- })
@@ -139,7 +144,8 @@ func (qs *Set) JoinBacklog(c *Consumer, needsBacklog bool, by AutoCreator) error
 			return nil
 		}
 		for q == nil && known != nil && qs.find(name) == known && clock.Sleep(ctx, time.Millisecond) {
-			// It has ended, and still takes the group's messages until this node has closed it.
+			// The backlog was deleted from the catalog, but takes the group's messages until this
+			// node has closed it. Wait for that.
 		}
 	}
 	qs.o.Replicas.AwaitNodes(ctx)
@@ -214,8 +220,9 @@ func (qs *Set) endBacklogs() {
 	}
 }
 
-// needsReview reports whether this node leads the backlog of r, and it is abandoned, has no
-// connected member, or has messages that none of them may receive.
+// needsReview reports whether this node leads the backlog of r and must review it. A review is
+// needed if the backlog is abandoned, has no connected member, or has messages that no connected
+// member may receive.
 func (p *Partition) needsReview(r *catalog.QueueRecord) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -234,7 +241,9 @@ func (p *Partition) needsReview(r *catalog.QueueRecord) bool {
 // drops the messages that no subscriber may receive. It does nothing unless it can count all
 // subscribers.
 func (qs *Set) reviewBacklogs(ctx context.Context, names []string) {
-	table := qs.o.Replicas.Table() // from before the count, so that a later join prevents the end
+	// Read the catalog before counting. If a subscriber joins after this point, the record's Joins
+	// is outdated, and the catalog rejects the deletion.
+	table := qs.o.Replicas.Table()
 	names = slices.DeleteFunc(names, func(name string) bool { return table.FindQueue(name) == nil })
 	if len(names) == 0 {
 		return
@@ -261,7 +270,8 @@ func (qs *Set) reviewBacklogs(ctx context.Context, names []string) {
 func (qs *Set) planBacklogChange(r *catalog.QueueRecord, subscribers int, expiry int64) *catalog.Change {
 	end, now := &catalog.EndBacklog{Name: r.Name, ID: r.ID, Joins: r.Joins}, qs.clock.Now()
 	switch {
-	case subscribers > 0 && r.AbandonedAt != 0: // one has joined while the catalog was unavailable
+	// A subscriber has joined while the catalog was unavailable. Cancel the expiry.
+	case subscribers > 0 && r.AbandonedAt != 0:
 		return &catalog.Change{JoinBacklog: &catalog.JoinBacklog{Name: r.Name}}
 	case subscribers > 0 || holdsDeadLetters(r.Name) && !qs.isSpentDeadLetterQueue(r.Name):
 		return nil
@@ -269,7 +279,9 @@ func (qs *Set) planBacklogChange(r *catalog.QueueRecord, subscribers int, expiry
 	case expiry == 0:
 	case r.AbandonedAt == 0:
 		end.AbandonedAt = now
-	case now < max(r.AbandonedAt, qs.startedAt)+expiry: // no worker could return during an outage
+	// The expiry counts from this node's start at the earliest, because no member could reconnect
+	// during an outage.
+	case now < max(r.AbandonedAt, qs.startedAt)+expiry:
 		return nil
 	}
 	return &catalog.Change{EndBacklog: end}
@@ -283,7 +295,7 @@ func (qs *Set) isSpentDeadLetterQueue(name string) bool {
 }
 
 // DeleteBacklog deletes the backlog q without waiting for its expiry. The error is
-// catalog.ErrOutdated if a subscriber joins meanwhile, or one of the catalog's log.
+// catalog.ErrOutdated if a subscriber joins meanwhile, or an error from the catalog's log.
 func (qs *Set) DeleteBacklog(ctx context.Context, q *Queue) error {
 	r := qs.o.Replicas.Table().FindQueue(q.Name)
 	if r == nil || r.ID != q.ID {
@@ -368,7 +380,7 @@ func (qs *Set) Claim(id, offset, claimant uint64, isFinal bool, done func(isWon 
 			time.AfterFunc(retryPause*time.Millisecond, func() { qs.Claim(id, offset, claimant, isFinal, done) })
 		}
 	})
-	err := replog.ErrNotLeader // until this node has opened it
+	err := replog.ErrNotLeader // causes a retry if the backlog is not open here yet
 	if q != nil {
 		err = q.Partitions[0].log.Propose(partition.AppendClaim(nil, qs.clock.Now(), offset, claimant, isFinal), true, finish)
 	}
@@ -386,9 +398,10 @@ func (qs *Set) findBacklogByID(id uint64) (q *Queue, hasEnded bool) {
 	return nil, id < table.NextID && !slices.ContainsFunc(table.Backlogs(), func(r *catalog.QueueRecord) bool { return r.ID == id })
 }
 
-// Unclaim appends the message m of a claim that was won to its backlog again. It calls done, on any
-// goroutine, with whether the claimant keeps m, because the backlog has ended, or the claim is
-// final or forgotten. It retries like Claim.
+// Unclaim appends the message m of a claim that was won to its backlog again. It calls done on any
+// goroutine. isKept is true if m stays with the claimant instead, because the backlog has ended,
+// the claim is final, or the backlog has no record of the claim any more. Unclaim retries like
+// Claim.
 func (qs *Set) Unclaim(id, offset, claimant uint64, m *message.Message, done func(isKept bool)) {
 	retry := func() {
 		if qs.stopping.Err() == nil {
@@ -438,9 +451,10 @@ func (qs *Set) MoveToBacklog(q *Queue, m *message.Message, done func(isStored bo
 	attempt()
 }
 
-// AppendBacklogMessage converts m to the form that a backlog stores, and returns it with dst, to
-// which it has appended its properties. They begin with what the queue format has no field for:
-// the retain flag (u8), the sender (u64) and the length-prefixed author.
+// AppendBacklogMessage converts m to the form that a backlog stores, and returns that form and the
+// extended dst. The stored properties are appended to dst. They begin with the values that the
+// queue format has no field for: the retain flag (u8), the sender (u64) and the length-prefixed
+// author.
 func (q *Queue) AppendBacklogMessage(dst []byte, m *message.Message) (partition.Message, []byte) {
 	at, flag := len(dst), byte(0)
 	if m.Retain {
@@ -466,8 +480,8 @@ func cutBacklogHeader(props []byte) (header, rest []byte) {
 	return props[:len(props)-len(d.Rest)], d.Rest
 }
 
-// ReadBacklogMessage reverses AppendBacklogMessage. m borrows the bytes of stored. It keeps its
-// Author if that is equal, which avoids an allocation.
+// ReadBacklogMessage reverses AppendBacklogMessage. m borrows the bytes of stored. m.Author is
+// assigned only if it differs, which avoids an allocation.
 func ReadBacklogMessage(m *message.Message, stored *partition.Message) {
 	d := wire.Decoder{Rest: stored.Props}
 	m.Retain, m.Sender = d.Byte() != 0, 0

@@ -117,7 +117,8 @@ func (q *Queue) createGroup(g *partition.GroupSpec, tries int, report func(error
 		done(nil)
 		return
 	}
-	// Of two members that create a group at the same time, the second must not change its filter.
+	// Prefer the command that only creates the group. If two members create a group at the same
+	// time, the second must not change the filter of the first.
 	command := partition.AppendCreateGroup(nil, g)
 	if differs || slices.ContainsFunc(missing, (*Partition).lacksReplica) {
 		command = partition.AppendSetGroup(nil, g)

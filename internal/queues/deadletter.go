@@ -253,8 +253,9 @@ func (p *Partition) storeLetter(m *partition.Message, now int64, done func(parti
 	})
 }
 
-// proposeIntoReserve is like Propose, for a dead letter on a low disk. A message that cannot leave
-// its queue holds up the ones behind it, and consuming those may be the only way to free space.
+// proposeIntoReserve is like Propose, but lets a dead letter use the disk reserve while disk space
+// is low. A message that cannot leave its queue holds up the ones behind it, and consuming those
+// may be the only way to free space.
 func (p *Partition) proposeIntoReserve(batch []byte, to replog.Proposer) error {
 	if !p.set.useLetterReserve(int64(len(batch))) {
 		return p.Propose(batch, to)
@@ -266,7 +267,7 @@ func (p *Partition) proposeIntoReserve(batch []byte, to replog.Proposer) error {
 }
 
 // useLetterReserve reports whether a dead letter of the given size in bytes may use the disk
-// reserve. Dead letters leave half of it to acknowledgements and deletions.
+// reserve. Dead letters leave half of the reserve to acknowledgements and deletions.
 func (qs *Set) useLetterReserve(bytes int64) bool {
 	log := qs.o.WAL
 	switch {
@@ -275,7 +276,8 @@ func (qs *Set) useLetterReserve(bytes int64) bool {
 	case log.Full():
 		return true
 	}
-	// The low disks are those of other nodes, whose free space this node does not know.
+	// Disk space is low only on other nodes. This node does not know their free space, so it limits
+	// the total to a fixed part of the reserve.
 	return qs.letterReserveUsed.Add(bytes) <= log.Reserve()/8
 }
 

@@ -34,8 +34,8 @@ type Partition struct {
 	tenure atomic.Uint64 // identifies this node's period as leader (see Tenure); written under mu
 
 	letterBytes atomic.Int64 // see hasLetterRoom
-	// hasRefusedLetter is true if the last dead letter for this partition met a low disk. A node
-	// without a replica has no other way to know.
+	// hasRefusedLetter is true if the last dead letter for this partition was rejected because disk
+	// space is low. A node without a replica has no other way to detect that condition.
 	hasRefusedLetter atomic.Bool
 
 	admission  admission
@@ -351,7 +351,7 @@ func (p *Partition) close() (lost []*Consumer) {
 	}
 	p.mu.closed = true
 	p.clearLeaderState()
-	p.dropRemotes() // their own nodes notice the deletion
+	p.dropRemotes() // the remote consumers' own nodes notice the deletion
 	for i := range p.mu.slots {
 		s := &p.mu.slots[i]
 		s.member = nil
@@ -381,7 +381,7 @@ func (p *Partition) Propose(batch []byte, to replog.Proposer) error {
 
 // Admit implements replicas.PartitionMachine. Essential commands are the ones that are accepted
 // even on a full disk. Admit rejects an essential command only if it would delete a consumer group
-// that has members, or change their filter. The first partition decides about a filter.
+// that has members, or change their filter. Only the first partition checks a change of the filter.
 func (p *Partition) Admit(command []byte, essential bool) error {
 	if !essential {
 		return p.checkBatch(command)
@@ -648,8 +648,9 @@ type pendingSettle struct {
 }
 
 // MayDeferSync implements replog.DeferringProposer. The disk sync may be deferred unless a callback
-// is waiting for it, because a settlement that is lost in a crash only causes a redelivery. A
-// lost failure would give its message another attempt, without a backoff.
+// is waiting for it, because a settlement that is lost in a crash only causes a redelivery. The
+// sync is not deferred for a failed delivery: if that record were lost, the message would get an
+// extra attempt without a backoff.
 func (s *pendingSettle) MayDeferSync() bool { return !s.awaited && !partition.HasFailures(s.command) }
 
 // Proposed implements replog.Proposer.

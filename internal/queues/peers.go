@@ -149,8 +149,9 @@ const (
 	settlePollInterval = time.Millisecond
 )
 
-// maxYieldTime limits the wait of a backlog whose members keep acknowledging. Their windows hold
-// about two seconds of work, unless they have set a larger Receive Maximum.
+// maxYieldTime limits how long Yield waits for a backlog whose members keep acknowledging messages.
+// A member's window holds about two seconds of work, unless the member has set a larger Receive
+// Maximum.
 const maxYieldTime = 15 * time.Second
 
 // Yield implements replicas.PartitionMachine. It stops dispatch, and gives consumers a short time

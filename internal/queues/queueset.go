@@ -29,7 +29,7 @@ import (
 type Policy struct {
 	// AutoCreate enables creating a queue on first use, with Defaults as its settings.
 	AutoCreate bool
-	// IsOpen lets anonymous clients on other machines cause that too.
+	// IsOpen extends AutoCreate to anonymous clients on other machines.
 	IsOpen   bool
 	Defaults catalog.QueueSettings
 	// MaxQueues and MaxPartitions limit the number of queues and their total number of partitions.
@@ -263,8 +263,8 @@ func (qs *Set) watchCatalog() {
 }
 
 // confirmOutdated makes reconcile configure the queues with isOutdated, and reports whether there
-// are any. It first syncs the catalog, because a partition may as well have newer settings than
-// this node, and older limits could drop messages.
+// are any. It first syncs the catalog, because the partition's settings may be newer than this
+// node's copy of the catalog. Applying older limits could drop messages.
 func (qs *Set) confirmOutdated() bool {
 	all := slices.DeleteFunc(slices.Collect(maps.Values(qs.opened)), func(q *Queue) bool { return !q.isOutdated.Swap(false) })
 	if len(all) == 0 {

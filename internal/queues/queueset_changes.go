@@ -61,7 +61,7 @@ func (qs *Set) createOnFirstUse(name string, by AutoCreator, done func(*Queue, e
 // of a dead-letter queue derive from its source.
 func (qs *Set) DefaultsFor(name string) catalog.QueueSettings { return qs.defaultsFor(name, 0) }
 
-// defaultsFor implements DefaultsFor. maxBytes, unless 0, caps the max_bytes of Options.Defaults.
+// defaultsFor implements DefaultsFor. maxBytes, unless 0, caps the max_bytes of Policy.Defaults.
 func (qs *Set) defaultsFor(name string, maxBytes config.Size) catalog.QueueSettings {
 	s := catalog.QueueSettings{Queue: qs.Policy().Defaults.Clone()}
 	if maxBytes > 0 && (s.MaxBytes == 0 || s.MaxBytes > maxBytes) {
@@ -188,7 +188,8 @@ func (qs *Set) Alter(ctx context.Context, name string, previous *catalog.QueueSe
 	return qs.alter(ctx, name, previous, s)
 }
 
-// MarkTenantData keeps clients without a tenant from consuming a queue, until it is deleted.
+// MarkTenantData marks q as holding messages of tenants. Clients without a tenant then cannot
+// consume from the queue. The mark stays until the queue is deleted.
 func (qs *Set) MarkTenantData(ctx context.Context, q *Queue) error {
 	if q.HasTenantData() {
 		return nil

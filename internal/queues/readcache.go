@@ -13,8 +13,8 @@ import (
 )
 
 // tailCache holds copies of the most recently stored batches of a partition. Consumers that keep up
-// with publishers read from it instead of from disk. It reuses its memory, so that they cause no
-// garbage.
+// with publishers read from it instead of from disk. It reuses its memory, so that caching a batch
+// creates no garbage.
 type tailCache struct {
 	list  []cachedBatch // list[head:] holds the batches in log order
 	head  int

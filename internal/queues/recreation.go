@@ -18,9 +18,9 @@ type subscriberReport struct {
 	Members []int `json:"members,omitempty"`
 }
 
-// UseSessions tells the Set which sessions it knows the subscriptions of. Until then, it assumes
-// that every consumer group and stream cursor may have subscribers. loadedShards returns a bit mask
-// of the session shards that this node serves and has in memory.
+// UseSessions tells the Set which session shards its subscriber counts cover. Until then, the Set
+// assumes that every consumer group and stream cursor may have subscribers. loadedShards returns a
+// bit mask of the session shards that this node serves and has in memory.
 func (qs *Set) UseSessions(loadedShards func() uint64) { qs.loadedShards.Store(&loadedShards) }
 
 func (qs *Set) reportSubscribers(queue string) (r subscriberReport) {
@@ -83,7 +83,7 @@ func (q *Queue) listGroups() []catalog.ConsumerGroup {
 
 // limitGroups returns the first groups, as many as surely fit in a catalog command.
 func (qs *Set) limitGroups(groups []catalog.ConsumerGroup) []catalog.ConsumerGroup {
-	const overhead, expansion = 24, 8 // JSON needs up to six bytes for one
+	const overhead, expansion = 24, 8 // JSON escaping can turn one byte into six
 	room := qs.logs.MaxCommand() / expansion
 	for i, g := range groups {
 		room -= overhead + len(g.Name) + len(g.Filter)

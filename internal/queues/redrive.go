@@ -322,7 +322,8 @@ func (p *Partition) originalMessage(k *StoredMessage) (m partition.Message, grou
 	var expires int64
 	if p.queue.IsBacklog() {
 		header, props := cutBacklogHeader(m.Props)
-		props, _, expires = cutDeadLetterProperties(props) // it has only one group
+		// The group name is not needed, because a backlog has only one consumer group.
+		props, _, expires = cutDeadLetterProperties(props)
 		m.Props = slices.Concat(header, props)
 	} else {
 		m.Props, group, expires = cutDeadLetterProperties(m.Props)

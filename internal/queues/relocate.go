@@ -20,10 +20,11 @@ import (
 const (
 	// relocationBytes is the size of one relocation, unless it has a single larger message.
 	relocationBytes = 128 << 10
-	// minDeadBytes is the amount of dead data that a partition may keep, and minDeadBytesIfFull
-	// replaces it on a full disk.
+	// minDeadBytes is the amount of dead data (log data that no pending message needs) that a
+	// partition may keep without a relocation. minDeadBytesIfFull applies instead on a full disk.
 	minDeadBytes, minDeadBytesIfFull = 64 << 10, 4 << 10
-	// urgentSettledBytes is the amount of settled messages that signals Set.Wasteful.
+	// urgentSettledBytes is the minimum size of newly settled messages at which a partition signals
+	// Set.Wasteful.
 	urgentSettledBytes = 4 << 20
 )
 
@@ -54,9 +55,9 @@ type RelocationBudget struct {
 }
 
 // Relocate copies the oldest pending messages of the partitions that this node leads, until at
-// least half of each one's log is live. If a disk is full, it goes on to four fifths. It blocks
-// until the copies are committed, and reports whether it has made any, and whether work is left.
-// log is the node's write-ahead log.
+// least half of each one's log is live. If a disk is full, it continues until four fifths are live.
+// It blocks until the copies are committed, and reports whether it has made any, and whether work
+// is left. log is the node's write-ahead log.
 func (qs *Set) Relocate(ctx context.Context, log *wal.Log, budget RelocationBudget) (hasCopied, hasMore bool, err error) {
 	var all []*Partition
 	for _, q := range qs.all() {
@@ -136,7 +137,8 @@ func (p *Partition) relocate(ctx context.Context, log *wal.Log, limit int64, bud
 			err = outcome.Wait(ctx)
 		}
 		copied += int64(len(command))
-		if err != nil { // after a seek, or without a quorum; the next call plans again
+		// This can happen after a seek, or without a quorum. The next call plans again.
+		if err != nil {
 			p.set.log.Debug("failed to relocate pending messages, retrying", "queue", p.queue.Name, "partition", p.Number, "error", err)
 			return copied, false, nil
 		}
@@ -145,7 +147,7 @@ func (p *Partition) relocate(ctx context.Context, log *wal.Log, limit int64, bud
 }
 
 // canRelocate reports whether the replicas have space for a relocation of the given size in bytes.
-// One that had to wait for space would hold up the acknowledgements and purges behind it.
+// A relocation that had to wait for space would hold up the acknowledgements and purges behind it.
 func (p *Partition) canRelocate(log *wal.Log, bytes int64, budget RelocationBudget) bool {
 	if bytes <= relocationBytes {
 		return true

@@ -87,7 +87,8 @@ func (p *Partition) joinRemote(at remoteConsumerID, window int, group, filter, n
 	p.mu.Unlock()
 	g := &remoteConsumer{remoteConsumerID: at, p: p}
 	c := &Consumer{Queue: p.queue, Group: group, filter: filter, Name: name, Owner: g}
-	if !p.queue.IsBacklog() { // a member counts only on its own node
+	// A member of a shared subscription counts as a subscriber only on its own node.
+	if !p.queue.IsBacklog() {
 		c.Subscribe()
 	}
 	c.SetWindow(window, true)

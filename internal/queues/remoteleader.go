@@ -76,8 +76,9 @@ const (
 	// healthy client by several hundred milliseconds.
 	stalledHoldTime = 1000
 	maxHoldTime     = 15000
-	// unorderedHoldTime applies to a backlog without an order between its members. It only saves
-	// round trips while the consumer takes turns with other subscriptions of its session.
+	// unorderedHoldTime is the limit for a backlog whose strategy guarantees no order. Holding a
+	// message then only saves round trips to the leader while the consumer shares its session's
+	// window with other subscriptions.
 	unorderedHoldTime = 100
 
 	// noRoom is a Settlement used only between nodes. It acts like Released, and also stops
@@ -159,7 +160,9 @@ func (p *Partition) remoteJoin(i int) {
 	if _, ok := s.consumer.Owner.(DeliveryHandler); ok {
 		return
 	}
-	at.blocked = false // the consumer may no longer know that it has declined a message
+	// Clear the flag, because the consumer may have no record of the message that it declined, and
+	// would then never call NotifyRoom.
+	at.blocked = false
 	if at.full && !at.barrierReceived {
 		at.hasRoom = true
 		return

@@ -49,7 +49,8 @@ const (
 // removed before. It takes only leaf locks.
 func (c *Consumer) Subscribe() { c.subscribeIf(nil) }
 
-// subscribeIf is like Subscribe, and returns true, unless the condition is false. It may be nil.
+// subscribeIf is like Subscribe, but does nothing and returns false if condition returns false for
+// the group's current count. A nil condition counts as true.
 func (c *Consumer) subscribeIf(condition func(*subscriberCount) bool) (ok bool) {
 	c.Queue.set.subscribers.update(c.Queue.Name, c.Group, func(s *subscriberCount) {
 		ok = condition == nil || condition(s)

@@ -16,8 +16,8 @@ import (
 const (
 	// maxTransientBytes limits the transient messages that wait for a partition's next Pump.
 	maxTransientBytes = 4 << 20
-	// transientHoldTime is how long they wait for a member, in milliseconds. A member that has just
-	// received its SUBACK or CONNACK may not have reached the leader yet.
+	// transientHoldTime is how long transient messages wait for a member, in milliseconds. A member
+	// that has just received its SUBACK or CONNACK may not have reached the leader yet.
 	transientHoldTime = 100
 )
 

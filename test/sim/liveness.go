@@ -284,7 +284,9 @@ func (r *livenessRun) newDevice(name string, m *Machine, isPersistent bool) *dev
 
 // run sends random requests until the run is over.
 func (d *device) run(rng *rand.Rand) {
-	usesQoS2 := rng.IntN(3) == 0 // it changes the route of all later messages
+	// Only some devices use QoS 2, because a QoS 2 message changes how the broker routes all later
+	// messages of its connection; see docs/design/publishing.md.
+	usesQoS2 := rng.IntN(3) == 0
 	for d.connect(); !d.r.isOver.Load() && d.socket != nil; {
 		d.r.sleep(time.Duration(rng.IntN(300)) * time.Millisecond)
 		p := wire.Publish{Topic: pick(rng, "data/", "data/", "jobs/", "$queue/orders/") + d.name, QoS: pick[byte](rng, 0, 1, 1)}

@@ -55,7 +55,8 @@ type scriptedSocket struct {
 	pings      []*model.Operation
 	exchange   *scram.ClientConversation // the last SCRAM exchange, or nil
 	login      *model.Operation          // the last reauthentication
-	// bypass is the next socket, if the owner of the session may not have learned of it.
+	// bypass is the client's next socket, if the broker may have accepted it without the session's
+	// owner; see model.Broker.MayBypass. The owner may then not close this socket.
 	bypass   *scriptedSocket
 	isClosed bool // by the broker
 }

@@ -383,8 +383,8 @@ func groupFilter(group string) string {
 	return "$share/" + group + "/" + model.QueueTopic + "/#"
 }
 
-// chooseQueueSubscription returns a subscription to the stream, or to the client's own group. A
-// delivery does not name its group.
+// chooseQueueSubscription returns a subscription to the stream, or to the client's own group. Each
+// client uses only one group, because a delivery does not tell the model which group it is for.
 func (g *generator) chooseQueueSubscription() model.Subscription {
 	sub := model.Subscription{Filter: groupFilter(g.groups[g.client%len(g.groups)]), QoS: pick[byte](g.r, 1, 1, 2)}
 	if g.sometimes("stream", 2) {

@@ -421,7 +421,8 @@ func (r *sequenceRun) awaitMoves() {
 // awaitIdle waits until all steps and faults have ended, and has the model check for lost messages.
 func (r *sequenceRun) awaitIdle() {
 	r.stopping.Wait()
-	if r.deletesTenant && r.down != nil { // only then does the deletion end; see tenants.md
+	// The deletion of a tenant finishes only when all nodes are up; see tenants.md.
+	if r.deletesTenant && r.down != nil {
 		r.beginDisturbance(Step{Kind: startNode}, false)
 	}
 	r.deletesTenant = false
@@ -437,7 +438,9 @@ func (r *sequenceRun) awaitIdle() {
 	r.isRecovering, r.hasOutage = false, false
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	for _, s := range r.abandoned { // it may stay open if the newer connection has ended
+	// The broker need not close an abandoned socket if the connection that bypassed its session has
+	// already ended. Close it here, so that it is not reported below.
+	for _, s := range r.abandoned {
 		if s.bypass != nil && s.bypass.isClosed {
 			_ = s.Close()
 		}

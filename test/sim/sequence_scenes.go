@@ -176,7 +176,8 @@ func (g *generator) addFailover() {
 		} else {
 			fault(pick(g.r, kill, restart))
 		}
-	} else { // they get no response, and the client may try another node
+	} else {
+		// The requests get no response, and the clients may try another node.
 		add(func() {
 			g.connect()
 			g.Steps[len(g.Steps)-1].Node, g.nodeOf[g.client] = node, node

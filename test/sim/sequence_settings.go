@@ -25,7 +25,7 @@ var bareSettings = model.Settings{Label: config.Default().Limits.MaxClientID}
 func listFile(s model.Settings) []string {
 	return []string{
 		fmt.Sprint(labelKey, "=", s.Label), fmt.Sprint(ledgerKey, "max_depth=", s.MaxDepth), ledgerKey + "overflow=drop_oldest",
-		// A sequence changes the defaults.
+		// Set these explicitly, because sequences set their own queues.defaults.
 		ledgerKey + "retention=work", ledgerKey + "max_age=0s", ledgerKey + "max_bytes=0",
 	}
 }

@@ -74,7 +74,7 @@ func (w *World) boundLiveBytes() (bytes int64) {
 	return bytes
 }
 
-// A Fill writes more data than a disk can hold, and then only gives it up again.
+// A Fill writes more data than a disk can hold, and then releases the data without further writes.
 type Fill struct {
 	Store   fillStore
 	Release fillRelease
@@ -303,7 +303,8 @@ func (r *fillRun) fill() {
 	r.logEvent("", "%s: %d messages are accepted", r.name, r.sent)
 }
 
-// release gives up the messages, unless the consumer does.
+// release expires, clears, purges or deletes the messages, as r.Release selects. It does nothing if
+// the consumer removes them by acknowledging them.
 func (r *fillRun) release() {
 	call := func(method, path string, body any) {
 		isDone := func() bool {

@@ -113,8 +113,9 @@ type ConnectionQuota struct {
 	ofTenant *Quota // see Quotas.forTenant; may be nil
 	hits     *hitCounts
 	accounts []chargedAccount
-	// From Reserve until EndReservation, the first charged accounts have paid cost. turn is when
-	// the next one pays, or the packet is handled.
+	// These fields describe the packet between Reserve and EndReservation. Its cost has been
+	// charged to accounts[:charged]. turn is the time, in milliseconds, at which the next account
+	// is charged or, after the last account, the packet may be handled.
 	cost        [numRates]int64
 	turn        int64
 	charged     uint8
@@ -148,7 +149,9 @@ func (q *Quotas) Set(list []*Quota) {
 			q.hits[one.Name] = new(hitCounts)
 		}
 	}
-	for _, a := range q.accounts { // a debt depends on the rate
+	// Reset the rate limits. An account's debt is stored as time at the old rate, and would be
+	// wrong at a new one.
+	for _, a := range q.accounts {
 		a.credit[Messages].Store(0)
 		a.credit[Bytes].Store(0)
 	}
@@ -302,8 +305,8 @@ func (q *Quotas) Reassign(old *ConnectionQuota, p *access.ClientIdentity, now in
 	return q.reassign(old, p, now, false)
 }
 
-// ReassignPublisher is like Reassign for a connection that another node counts. The result applies
-// its rates, but does not count against max_connections.
+// ReassignPublisher is like Reassign for a connection that is counted on another node. The result
+// enforces the rate limits, but does not count against max_connections.
 func (q *Quotas) ReassignPublisher(old *ConnectionQuota, p *access.ClientIdentity, now int64) *ConnectionQuota {
 	return q.reassign(old, p, now, true)
 }
@@ -370,9 +373,10 @@ func (c *ConnectionQuota) MaxQueueBytes() int64 {
 // effect. It returns how long to pause before calling Reserve again, or 0 if it is the packet's
 // turn. The calls until EndReservation are for the same packet, and charge nothing more.
 //
-// A packet's turn comes when its accounts have paid for all earlier packets, and for all but the
-// last of its messages. The connections of an account therefore take turns. A packet waits for
-// one account at a time, the narrowest first, so its own debt never delays a wider one.
+// A packet's turn comes when the rate limits of its accounts allow all earlier packets, and all but
+// the last of its own messages. The connections of an account therefore take turns. The accounts
+// are charged one at a time, the narrowest first. A packet that waits for its client's limit thus
+// does not delay other clients of a wider account, such as the tenant.
 func (c *ConnectionQuota) Reserve(count, size int, now int64) (pause time.Duration) {
 	if !c.hasReserved {
 		c.hasReserved, c.turn, c.charged = true, now, 0
@@ -396,7 +400,7 @@ func (c *ConnectionQuota) Reserve(count, size int, now int64) (pause time.Durati
 	return min(max(time.Duration(c.turn-now)*time.Millisecond, minPause), maxPause)
 }
 
-// refund returns the cost of a packet that will never be handled.
+// refund credits the accounts with the cost of a reserved packet that will never be handled.
 func (c *ConnectionQuota) refund() {
 	if !c.EndReservation() {
 		return

@@ -314,7 +314,8 @@ func (s *Set) IsDirect(c *Client) bool {
 }
 
 // PublishDirectly returns the same verdict as s.For(c).Publish, but does not allocate or keep c.
-// A client thus needs no state. ok is the result of IsDirect; without it, the caller must use For.
+// The caller thus needs no state for each client. ok is the result of IsDirect. If ok is false, the
+// caller must use For.
 func (s *Set) PublishDirectly(c *Client, topic []byte, qos byte, retain bool) (v Verdict, ok bool) {
 	if !s.IsDirect(c) {
 		return v, false

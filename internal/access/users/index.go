@@ -112,11 +112,12 @@ func (x *lineIndex) findSlot(name string) *uint32 {
 	}
 }
 
-// userSet holds users by name, as changes to the texts of password files.
+// userSet holds users by name. It consists of the indexed texts of password files, and of the
+// changes made since.
 type userSet struct {
 	indexes []*lineIndex // a user in an earlier index hides one with the same name in a later one
-	// changed takes precedence over the indexes. A nil value removes a user of an index. For any
-	// other name, it stands for an invalid line.
+	// changed takes precedence over the indexes. A nil value means that the user was removed if an
+	// index has the name. Otherwise it marks a name whose line is invalid.
 	changed *btree.Map[string, *User]
 }
 

@@ -16,7 +16,7 @@ const LargeFileSize = 1 << 20
 // calls of Copy and Load must not overlap.
 type Table struct {
 	byName     userSet          // users with a password
-	count      int              // of byName
+	count      int              // number of users in byName
 	restricted map[string]*User // users that are disabled or bound to a client ID
 	// costs holds one hash for each algorithm and cost in use, from which decoys are made.
 	costs map[string]PasswordHash
@@ -30,17 +30,19 @@ type Table struct {
 type Input struct {
 	// File is the name of the password file, or "" if there is none. FileText is its content.
 	File, FileText string
-	// Text holds the users from the admin API, and Changes later results of File.Changes. HasText
-	// is true if the API has ever created one. A user of the file replaces one with the same name.
+	// Text holds the users that were created through the admin API, and Changes holds the results
+	// of File.Changes that apply on top of it. HasText is true if the API has ever created a user.
+	// A user of the password file replaces an API user with the same name.
 	Text    string
 	Changes []string
 	HasText bool
-	// While Version is the same and not "", the texts must be the same, and Changes may only grow.
+	// Version identifies FileText and Text, so that Load need not parse them again. While Version
+	// is the same and not "", both texts must stay the same, and Changes may only grow.
 	Version string
 }
 
-// Load returns the table for s. If only s.Changes has grown since the previous table, which may be
-// nil, the time that it takes depends only on their size.
+// Load returns the table for s. previous may be nil. If only s.Changes has grown since previous was
+// loaded, Load applies only the new changes, and does not parse the texts again.
 func (s *Input) Load(previous *Table) (*Table, error) {
 	if previous != nil && previous.version != "" && previous.version == s.Version {
 		return previous.with(s.Changes[previous.changes:]...), nil

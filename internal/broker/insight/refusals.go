@@ -268,7 +268,7 @@ func (r *Refusals) Forget(t tenant.ID) {
 	}
 }
 
-// SetMaxDelay replaces the argument of NewRefusals.
+// SetMaxDelay sets the maximum response delay. 0 disables delays.
 func (r *Refusals) SetMaxDelay(maxDelay time.Duration) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -31,9 +31,9 @@ type Connect interface {
 	Prepare(t *netpoll.Turn, discards bool) ([]byte, ProxiedClient)
 	// ServeHere resumes the CONNECT on this node. If local is true, the client needs no owner.
 	ServeHere(t *netpoll.Turn, local bool)
-	// MarkNewSession precedes Prepare or ServeHere if an earlier attempt may have created the
-	// session.
-	// The CONNACK must then not report it as present ([MQTT-3.2.2-3]).
+	// MarkNewSession is called before Prepare or ServeHere if an earlier attempt of this CONNECT
+	// may have created the session. The CONNACK must then not report the session as present
+	// ([MQTT-3.2.2-3]).
 	MarkNewSession()
 	// MarkUnprobed precedes ServeHere if no owner has answered the probe.
 	MarkUnprobed()

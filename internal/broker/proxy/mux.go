@@ -53,8 +53,9 @@ const (
 	// holds the stream's number.
 	muxStopPublisher    = 10
 	muxPublisherStopped = 11
-	// muxDiscardWill reports a normal DISCONNECT that has to wait for the client's last messages.
-	// The body holds the stream's number.
+	// muxDiscardWill tells the owner to discard the will, because the client has sent a normal
+	// DISCONNECT. The packet itself follows after the client's last messages have been routed. The
+	// body holds the stream's number.
 	muxDiscardWill = 12
 	// muxRetryConnect precedes the end of a stream whose CONNECT should go to the session's next
 	// owner. The body holds the stream's number.

@@ -19,11 +19,12 @@ type ProxiedClient interface {
 	// Attached reports that an owner has accepted a tracked connection. isNew is false for a
 	// reattachment.
 	Attached(t *netpoll.Turn, socket *netpoll.Conn, isNew bool)
-	// ReadPublishes handles the packets at the start of b that need no session. It returns their
-	// size, and how many bytes after them the owner may get now. The connection must be tracked.
+	// ReadPublishes handles the packets at the start of b that need no session. used is their size.
+	// forOwner is the number of bytes after them that may now be forwarded to the owner. The
+	// connection must be tracked.
 	ReadPublishes(t *netpoll.Turn, b []byte) (used, forOwner int, err error)
-	// WhenFlushed calls done on the socket's loop once those packets have taken effect on all
-	// nodes.
+	// WhenFlushed calls done on the socket's loop once the packets that ReadPublishes has handled
+	// have taken effect on all nodes.
 	WhenFlushed(t *netpoll.Turn, done func(*netpoll.Turn))
 	// TimeOut closes a tracked connection whose keep alive has expired.
 	TimeOut(t *netpoll.Turn)
@@ -54,7 +55,8 @@ type stream struct {
 	// streaming is the number of bytes of a large packet that still have to be passed to the
 	// client.
 	streaming int
-	// lastInput is nil until the socket breaks. It then collects the input that had to wait.
+	// lastInput is nil until a write to the socket fails. It then collects the remaining input that
+	// cannot be handled yet, which downstream.Closed forwards to the owner.
 	lastInput *[]byte
 	// lastSeen is the awake time of the client's last activity in milliseconds, modulo 2^32. parts
 	// is the size of its incomplete packet at that time, in units of partSize.
@@ -220,14 +222,16 @@ func (d *downstream) confirmPause(t *netpoll.Turn) {
 func (d *downstream) Drained(*netpoll.Turn) { d.upstream.Resume() }
 
 // Alarm closes a connection that should have ended, or whose keep alive has expired
-// ([MQTT-3.1.2-22]). The owner does not see all packets of a tracked connection.
+// ([MQTT-3.1.2-22]). This node enforces the keep alive of a tracked connection, because the owner
+// does not see all of its packets.
 func (d *downstream) Alarm(t *netpoll.Turn) {
 	if d.revoked || d.tracker == nil || d.tracker.IsLeaving() {
 		d.socket.Close(t)
 		return
 	}
 	if d.keepAliveLeft(t) <= 0 {
-		d.socket.ReadNow() // the event loop may have stalled
+		// Read pending input before timing out, in case this event loop has stalled.
+		d.socket.ReadNow()
 	}
 	switch {
 	case d.socket == nil || d.tracker.IsLeaving():
@@ -292,7 +296,7 @@ const ownerHasNoSession = 1
 
 // Data implements netpoll.Handler. It passes the owner's output to the client. The client's input
 // stays unread until the owner has answered the CONNECT, so that the CONNECT can go to the next
-// owner if this one fails first. To that owner, it is a reconnect.
+// owner if this one fails first. The next owner treats the repeated CONNECT as a reconnect.
 func (u *upstream) Data(t *netpoll.Turn, b []byte) (used int, err error) {
 	if u.group.abandoned {
 		return len(b), io.EOF
@@ -394,7 +398,7 @@ func (u *upstream) handleOutput(t *netpoll.Turn, b []byte) (int, error) {
 		}
 		u.tracker.ObserveOutput(b[:min(len(b), u.streaming)])
 		if (h.Type == mqtt.SUBACK || h.Type == mqtt.UNSUBACK) && u.socket.IsPaused() {
-			Resume(u.socket) // a PUBLISH may have waited
+			Resume(u.socket) // a PUBLISH may be waiting for this response
 		}
 	}
 	n := min(len(b), u.streaming)
@@ -521,7 +525,8 @@ func StopPublisher(t *netpoll.Turn, stream *netpoll.Conn) {
 
 func (u *upstream) stopPublisher(t *netpoll.Turn) {
 	if u.tracker == nil || u.socket == nil {
-		return // the stream closes after the client's last message
+		// No reply is needed, because the stream closes after the client's last message.
+		return
 	}
 	u.tracker.ViaOwner = true
 	mux, reply := u.upstream.Mux(), (*downstream)(u).beginControl(muxPublisherStopped)

@@ -61,14 +61,17 @@ type unansweredRequest struct {
 	packet []byte // nil if it was not copied
 	id     uint16
 	answer mqtt.Type
-	// successor is the last retained QoS 0 message that has followed a retained QoS 1 message on
-	// its topic, or nil. It is repeated too, so that it stays the topic's last message.
+	// successor is the latest retained QoS 0 PUBLISH that followed this request on the same topic,
+	// or nil. It is set only if the request is a retained QoS 1 PUBLISH. If the request is
+	// repeated, the successor is repeated after it, so that the older message does not stay
+	// retained.
 	successor []byte
 	buffer    *requestBuffer // holds packet; may be nil
 }
 
-// requestBuffer is the reusable memory of a connection's only request. A device has one for each
-// report, usually for less than a turn.
+// requestBuffer is pooled memory for the first unanswered request of a connection. A typical device
+// has one such request for each message that it publishes, usually for less than a turn, so the
+// pool saves allocations for each message.
 type requestBuffer struct {
 	list   [1]unansweredRequest
 	packet []byte
@@ -175,8 +178,8 @@ func (k *Tracker) recordInput(o *InputOptions, h mqtt.Header, packet []byte) {
 }
 
 // resolveAlias records the topic alias of a PUBLISH, if it has one. If the packet may be repeated,
-// it returns it with its full topic, because the client may remap the alias before the session's
-// next owner processes the packet again.
+// resolveAlias returns the packet with its full topic, because the client may remap the alias
+// before the session's next owner processes the packet again.
 func (k *Tracker) resolveAlias(o *InputOptions, h mqtt.Header, packet []byte) []byte {
 	p := o.Scratch
 	if k.Version != mqtt.V5 || p.Decode(k.Version, h.Flags, packet[h.Size:]) != nil || !p.Properties.Has.Contains(mqtt.PropTopicAlias) {
@@ -207,7 +210,9 @@ func (k *Tracker) addRequest(o *InputOptions, packet []byte, id uint16, answer m
 	case size > maxRequestBytes || o.SavesMemory:
 	case len(k.requests) == 0:
 		b := requestBuffers.Get().(*requestBuffer)
-		if cap(b.packet) > 2*len(packet) { // the excess would not count against maxRequestBytes
+		// Do not reuse a much larger buffer, because its unused capacity would not count against
+		// maxRequestBytes.
+		if cap(b.packet) > 2*len(packet) {
 			b.packet = nil
 		}
 		b.packet = append(b.packet[:0], packet...)
@@ -392,7 +397,8 @@ func (k *Tracker) SetInboundAliases(aliases [][]byte) {
 	k.state.Aliases, k.hasNewAliases = aliases, aliases != nil
 }
 
-// Write sends a copy of complete responses to the client, but not within a packet from the owner.
+// Write sends a copy of complete response packets to the client. If the client has received only a
+// part of a packet from the owner, the responses are held until that packet is complete.
 func (k *Tracker) Write(t *netpoll.Turn, socket *netpoll.Conn, packets []byte) {
 	if !k.HoldOutput(packets) {
 		SendUrgent(t, socket, packets)
@@ -407,7 +413,8 @@ func (k *Tracker) HeldOutputSize() int {
 	return len(*k.heldOutput)
 }
 
-// HoldOutput is like Write, but does nothing and returns false if the packets can be sent now.
+// HoldOutput holds a copy of packets, and returns true, if the client has received only a part of a
+// packet from the owner. Otherwise it returns false, and the caller must send the packets.
 func (k *Tracker) HoldOutput(packets []byte) bool {
 	if k.heldOutput != nil {
 		*k.heldOutput = append(*k.heldOutput, packets...)

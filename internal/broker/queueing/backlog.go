@@ -97,7 +97,8 @@ func (s *pendingSubscribe) joinBacklog(j *pendingQueueFilter) {
 		if cs == nil {
 			return
 		}
-		// A clean session also works without the catalog, and attaches when it can.
+		// A member that needs no backlog works without the catalog, so ignore its error. It
+		// attaches to the backlog later, if there is one.
 		if err := cs.all.set.JoinBacklog(cs.member, needsBacklog, by); needsBacklog {
 			j.err = err
 		}
@@ -106,8 +107,10 @@ func (s *pendingSubscribe) joinBacklog(j *pendingQueueFilter) {
 
 var errNoBacklog = &mqtt.Error{Code: mqtt.ImplementationSpecificError, Reason: "the cluster could not store the shared subscription; reconnect and subscribe again"}
 
-// finishMember completes the job from joinBacklog. A refusal is left in j.err, and a returned error
-// closes the connection: few clients repeat a refused SUBSCRIBE, and most do after a reconnect.
+// finishMember completes the job from joinBacklog. If the subscription is refused, the reason is
+// left in j.err for the SUBACK. For a temporary failure, finishMember returns an error, which
+// closes the connection. Few clients retry a refused SUBSCRIBE, but most subscribe again after a
+// reconnect.
 func (s *pendingSubscribe) finishMember(j *pendingQueueFilter) error {
 	switch {
 	case j.err == nil:
@@ -177,7 +180,9 @@ func (q *Queues) StoreInBacklog(name string, m *message.Message, isResent bool, 
 func (w *worker) deliverToMember(cs *consumer, p *queues.Partition, d *partition.Delivery) partition.OfferResult {
 	c, m := cs.client, &w.shared
 	queues.ReadBacklogMessage(m, &d.Message)
-	// QoS 0 has no window, so such a member would take all waiting messages, and could lose them.
+	// A member with QoS 0 gets only the messages that were published since it subscribed or
+	// connected. No in-flight window limits it, so it would otherwise take the whole backlog at
+	// once, and could lose it.
 	if !c.MayReceive(cs.sub, m.Topic) || cs.sub.QoS == 0 && d.Time < cs.presentSince {
 		return partition.Denied
 	}
@@ -208,7 +213,9 @@ func (w *worker) deliverToMember(cs *consumer, p *queues.Partition, d *partition
 	case s.QoS == 0:
 		return partition.Done
 	}
-	if s.QoS == 2 && !c.NeedsBacklog(cs.sub) { // or the next leader would offer it
+	// A clean member claims a QoS 2 message after sending it. Without the claim, the backlog's next
+	// leader would offer the message to another member.
+	if s.QoS == 2 && !c.NeedsBacklog(cs.sub) {
 		w.all.b.Post(c, &lateClaim{w.all.set, p.Queue().ID, d.Offset})
 	}
 	cs.leased++
@@ -235,7 +242,8 @@ func (w *worker) DeliverTransient(dc *queues.Consumer, stored *partition.Message
 	}
 }
 
-// lateClaim claims a message that was already sent, outside of its partition's lock.
+// lateClaim is a task that claims a QoS 2 message that was already sent to a clean member. It is a
+// task because the claim cannot be made while the partition is locked.
 type lateClaim struct {
 	set           *queues.Set
 	queue, offset uint64
@@ -263,7 +271,9 @@ func (q *Queues) Unclaim(c *session.Claim, m *message.Message, done func(isKept 
 // settleMember ends a delivery from a backlog.
 func (w *worker) settleMember(cs *consumer, p *queues.Partition, token partition.LeaseToken, s session.SettledDelivery) {
 	switch {
-	case s.IsUnstored: // at once, it would be offered and refused again
+	// The session failed to store the message. Release it only after a delay, because it would
+	// otherwise be offered and refused again at once.
+	case s.IsUnstored:
 		time.AfterFunc(joinRetryDelay, func() { // fires once
 			p.Settle(token, queues.Released, w.all.o.Clock.Now())
 			p.Wake()
@@ -279,7 +289,9 @@ func (w *worker) settleMember(cs *consumer, p *queues.Partition, token partition
 		cs.member.AnnounceWindow()
 	}
 	w.pumpLater(p)
-	if cs.isFinishing.Load() { // the partition may not have all acknowledgements of this turn yet
+	// The member has unsubscribed, and leaves after its last acknowledgement. Check that in a later
+	// task, because the partition may not have all acknowledgements of this turn yet.
+	if cs.isFinishing.Load() {
 		w.all.b.Post(cs.client, (*finishingMember)(cs))
 	}
 }

@@ -20,7 +20,8 @@ type consumer struct {
 	member *queues.Consumer
 	queueFilter
 	// source marks the deliveries from a backlog. It is nil unless sub is a shared subscription of
-	// an ordinary topic, which has its own source for direct deliveries.
+	// an ordinary topic. Such a subscription cannot hold this value itself, because its own options
+	// name the source of its direct deliveries.
 	source *session.RareSubOptions
 
 	// The following fields are guarded by the client's mutex.
@@ -43,7 +44,7 @@ type consumer struct {
 	remainingQuota int // number of messages that the partition being served may still deliver
 
 	// These fields are for a member of a shared subscription group.
-	reach          session.FilterPermission // of sub at the last review or attachment
+	reach          session.FilterPermission // sub.Reach at the last review or attachment
 	presentSince   int64                    // node time of its SUBSCRIBE or later CONNECT
 	window         memberWindow             // of its current connection
 	isResized      atomic.Bool              // the backlog does not know the current window
@@ -88,7 +89,8 @@ type clientConsumers struct {
 	feedScheduled bool // a worker will call feed at the end of its turn
 	// reserved is the partition for which one slot of the window is kept free, or nil; see reserve.
 	reserved *blockedConsumer
-	// hasOddSlot is set if the consumers get the larger half of the next odd number of free slots.
+	// hasOddSlot alternates, so that the consumers and the session's own queue take turns to get
+	// the extra slot when the number of free slots is odd; see ShareWindow.
 	hasOddSlot bool
 
 	// lastSettledAt is the time at which the client last settled its oldest in-flight message,
@@ -244,7 +246,8 @@ func (c *consumer) remove() {
 	}
 }
 
-// setMember creates the consumer's member, under the client ID that its tenant knows.
+// setMember creates the consumer's member, and names it after the client ID without the tenant
+// prefix.
 func (c *consumer) setMember(q *queues.Queue, group, filter string) {
 	c.member = queues.NewConsumer(q, group, filter, c)
 	_, c.member.Name = tenant.Split(c.client.ID())

@@ -69,12 +69,13 @@ func (q *Queues) ConsumerLost(c *queues.Consumer) {
 	}
 }
 
-// rejoinInterval is the shortest time between two rejoins that losses cause.
+// rejoinInterval is the minimum time between two rejoins of a consumer after ConsumerLost.
 const rejoinInterval = 100 * time.Millisecond
 
-// joinAfterLoss rejoins the consumer now, and once more for all losses in the next rejoinInterval.
-// A rejoin goes to every partition, and each one that lacks the group reports another loss. One
-// rejoin for each loss would multiply them until this node's replicas have caught up.
+// joinAfterLoss rejoins the consumer now. All further calls of ConsumerLost within rejoinInterval
+// cause only one more rejoin. A rejoin goes to every partition, and each partition that lacks the
+// group reports the consumer as lost again. With one rejoin for each report, the rejoins would
+// multiply until this node's replicas have caught up.
 func (q *Queues) joinAfterLoss(cs *consumer) {
 	q.joinSoon(cs)
 	time.AfterFunc(rejoinInterval, func() {
@@ -151,7 +152,8 @@ func (q *Queues) join(cs *consumer) {
 		}
 		q.absent.remove(cs)
 	}
-	if cs.isMember() && to.HasGroup(cs.member.Group) { // a backlog begins with its group
+	// A backlog is created with its consumer group, so EnsureGroup is not needed.
+	if cs.isMember() && to.HasGroup(cs.member.Group) {
 		q.b.Post(c, &rejoiningConsumer{all: q, cs: cs, q: to})
 		return
 	}

@@ -25,7 +25,8 @@ type memberWindow struct {
 // recordAck counts an acknowledgement at the time now, in milliseconds.
 func (w *memberWindow) recordAck(now int64) {
 	if now >= w.periodEnd {
-		if w.current > 0 { // it applies only to the first period after a restart
+		// beforeIdle applies only to the first period after restartIfIdle.
+		if w.current > 0 {
 			w.beforeIdle = 0
 		}
 		w.periodEnd, w.previous, w.current = now+windowPeriod, w.current, 0
@@ -37,8 +38,9 @@ func (w *memberWindow) recordAck(now int64) {
 	}
 }
 
-// restartIfIdle returns to the first window, and reports true, if a member without messages in
-// flight has acknowledged none for a period. Its next jobs may be far slower than the last ones.
+// restartIfIdle resets the window to its initial size, and returns true, if the member has
+// acknowledged nothing for a whole period. It is for a member without messages in flight, whose
+// next messages may take far longer to process than the last ones.
 func (w *memberWindow) restartIfIdle(now int64) bool {
 	count := max(w.previous, w.current)
 	if count == 0 || now < w.periodEnd+windowPeriod {
@@ -61,7 +63,8 @@ func (w *memberWindow) size(initial, limit int) int {
 // chooseMemberWindow returns the window of a member. The caller must hold the client's mutex.
 func (c *consumer) chooseMemberWindow() int {
 	s := c.client.Session()
-	// Many libraries send a Receive Maximum of 65,535, which says nothing about the program.
+	// Many libraries send a Receive Maximum of 65,535, which does not show how many messages the
+	// application can process. Use the client's value only if it is below the broker's own limit.
 	if s.HasReceiveMaximum() && s.Window() != int(s.Limits().MaxInflight) {
 		return s.Window()
 	}

@@ -27,7 +27,7 @@ type publishBatch struct {
 	queue       partition.Batch
 	publishers  []broker.AckTarget
 	size        int
-	maxSize     int // of queue, unless it has only one message
+	maxSize     int // size limit of queue; a single message may exceed it
 	outcome     replog.Outcome
 	results     partition.CommandResult // valid only if outcome.Err is nil
 	stored      int                     // number of messages stored
@@ -332,7 +332,8 @@ const minRepeatWindow = time.Minute
 
 // repeatableBatch is a pipelinedBatch that contains more than QoS 0 messages. If its outcome is
 // unknown, it is proposed again, so that the publishers need not be disconnected. That can store a
-// QoS 1 message twice, as the publisher's own resend would. QoS 2 messages have a resendOrigins.
+// QoS 1 message twice, as the publisher's own resend would. A QoS 2 message is stored only once,
+// because resendOrigins gives it a number by which the partition detects the duplicate.
 type repeatableBatch struct{ *pipelinedBatch }
 
 // PrepareRepeat implements replicas.RepeatableProposer. Some of the batch's messages may not be

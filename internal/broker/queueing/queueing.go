@@ -109,8 +109,8 @@ type worker struct {
 	pump         []*queues.Partition
 	readyClients []*clientConsumers // clients with free capacity and blocked partitions
 	leased       message.Message
-	shared       message.Message    // like leased, from a backlog
-	options      session.SubOptions // of the delivery of shared
+	shared       message.Message    // like leased, for a message from a backlog
+	options      session.SubOptions // options for delivering the message in shared
 	topic        []byte
 	user         []byte
 	props        []byte // scratch space for the properties of a captured message

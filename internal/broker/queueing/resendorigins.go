@@ -23,8 +23,9 @@ type resendOrigins struct {
 func (o *resendOrigins) init(node uint64) {
 	const nodeLanes = 1 << 31 // above the lanes of outboxes
 	o.lane = nodeLanes | uint32(node)
-	// Partitions still have the last numbers of earlier processes. The time cannot tell processes
-	// apart, because it can go back after a power loss.
+	// Start at a random number, because partitions still have the last numbers of this node's
+	// earlier processes, and would drop a repeated number as a duplicate. The clock cannot provide
+	// the start, because it can go back after a power loss.
 	o.last = rand.Uint64N(1 << 59)
 }
 

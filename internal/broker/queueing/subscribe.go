@@ -44,7 +44,7 @@ type pendingSubscribe struct {
 	reason     string
 	jobs       []*pendingQueueFilter
 	members    []*pendingQueueFilter // the jobs of shared subscriptions; see joinBacklog
-	added      int                   // the jobs that add a subscription
+	added      int                   // number of jobs that add a subscription
 	left       atomic.Int32
 }
 
@@ -87,7 +87,8 @@ func (w *worker) Subscribe(connection *broker.Connection, packet *mqtt.Subscribe
 // admit checks a valid filter against the packet's earlier ones and the tenant's limits, before its
 // queue or group is created.
 func (s *pendingSubscribe) admit(j *pendingQueueFilter) error {
-	for _, o := range s.jobs { // a later filter must not take the group from an earlier one
+	// One packet must not give the same consumer group two different filters.
+	for _, o := range s.jobs {
 		if o.err == nil && o.f.name == j.f.name && o.group.Name == j.group.Name && cmp.Or(o.f.levels, "#") != cmp.Or(j.f.levels, "#") {
 			return partition.ErrFilter
 		}
@@ -251,7 +252,7 @@ func (s *pendingSubscribe) finish() {
 			connection.Fail(w.Worker, err)
 			return
 		} else if j.err != nil {
-			s.jobs = append(s.jobs, j) // which reports the refusal
+			s.jobs = append(s.jobs, j) // the loop below reports the refusal
 		}
 	}
 	for _, j := range s.jobs {

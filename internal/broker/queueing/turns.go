@@ -80,12 +80,13 @@ func (w *worker) feed(g *clientConsumers) {
 }
 
 // maxReservation is how long a slot is kept free for a message that was requested from another
-// node. None comes if other consumers have taken the messages meanwhile.
+// node. No message arrives if other consumers have taken the messages meanwhile.
 const maxReservation = 250 * time.Millisecond
 
-// reserve keeps a slot free for b, whose messages had gone back to a leader on another node.
-// Otherwise the client's other subscriptions would fill the window again before they return, in
-// every turn. The caller must not hold the client's mutex.
+// reserve keeps one slot of the window free for the partition b, whose messages were returned to a
+// leader on another node and have just been requested again. Without that, the client's other
+// subscriptions would fill the window each time before the messages arrive. The caller must not
+// hold the client's mutex.
 func (c *clientConsumers) reserve(q *Queues, b blockedConsumer) {
 	c.client.Lock()
 	defer c.client.Unlock()

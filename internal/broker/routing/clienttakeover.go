@@ -39,9 +39,9 @@ const (
 	// frameTakeoverResponse is the response to frameTakeoverRequest. The body holds the request ID
 	// as a uvarint, followed by one byte: 1 if another user holds the client ID, and 0 otherwise.
 	frameTakeoverResponse = 43
-	// frameEvict closes a connection because another user holds its client ID. The body is that
-	// of appendClient, and the number of that user's connection as a uvarint. The number is 0 in a
-	// response to a frameEvict.
+	// frameEvict closes a connection because another user holds its client ID. The body is the
+	// output of appendClient, followed by the number of that user's connection as a uvarint. That
+	// last number is 0 in a response to a frameEvict.
 	frameEvict = 44
 	// frameUnprobed announces a connect that the owner of the client's session has not seen. The
 	// body is that of a frameConnected without a will, with the sender's clock as the number.
@@ -241,7 +241,7 @@ func (w *forwardingWorker) RequestTakeover(clientID, user string, durable bool, 
 	for _, o := range *w.n.all.Load() {
 		if o.isAwaited() {
 			asked = append(asked, o)
-		} else if o.out.linked.Load() { // its copy of the takeover filter must stay complete
+		} else if o.out.linked.Load() { // no response is awaited; updates the peer's filter
 			o.out.sendFrame(frameTakeoverRequest, appendTakeoverRequest(nil, 0, clientID, user, clock))
 		}
 	}

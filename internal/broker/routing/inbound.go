@@ -69,8 +69,8 @@ type inboundMessage struct {
 	number uint64 // on the link; 0 if the peer expects no acknowledgement
 }
 
-// handlePublishFrame decodes a forwarded message, and delivers it by the next deliverBatch.
-// isLive is true for a framePublish. tried is 0 unless the frame is a frameRelayed.
+// handlePublishFrame decodes a forwarded message, and delivers it at once or in the next call of
+// deliverBatch. isLive is true for a framePublish. tried is 0 unless the frame is a frameRelayed.
 func (s *inboundPeerStream) handlePublishFrame(r *frameReader, isLive bool, tried uint64) {
 	x := s.parallel.next()
 	x.tried = tried
@@ -123,7 +123,8 @@ func (s *inboundPeerStream) deliver(r *broker.PeerReceiver, x *inboundMessage) {
 	}
 	to.Shards &^= done.refused
 	o, waits := r.Deliver(&x.m, to, func() func(broker.PeerDeliveryResult) {
-		kept := done // only this copy is allocated
+		// Copy done, so that it moves to the heap only if a callback is needed.
+		kept := done
 		return kept.sendResult
 	})
 	if refused := done.refused | o.UnservedShards; refused != 0 {

@@ -19,7 +19,8 @@ func (n *PeerNodes) Process() uint64 { return n.process }
 
 // EpochEnded implements replicas.DeadNodeHandler. It is called when a peer has stopped or has been
 // declared dead. Of the messages that are buffered for the peer's clients, only the topics are
-// kept. If the peer comes back, their subscribers are disconnected before they get a later message.
+// kept. If the peer comes back, the subscribers of those topics are disconnected before they
+// receive a later message.
 func (n *PeerNodes) EpochEnded(node uint64) {
 	n.log.Info("the cluster marked a node as stopped or dead", "node", node)
 	o := n.findPeer(node)
@@ -42,8 +43,9 @@ func (n *PeerNodes) EpochEnded(node uint64) {
 	}
 	if o.out.buffering.Load() {
 		o.out.declaredDead.Store(true)
-		// The peer will disconnect its clients anyway. A buffered message would stay in its outbox,
-		// whose next owner would route it again, to subscriptions that were made long after it.
+		// Drop the buffered messages, because the peer will disconnect its clients anyway. While a
+		// message from an outbox is buffered, it stays in that outbox. The outbox's next owner
+		// would route it again, to subscriptions that were made long after it was published.
 		o.out.mu.Lock()
 		if o.out.buffering.Load() {
 			o.out.resend.dropMessages()

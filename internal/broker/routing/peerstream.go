@@ -147,7 +147,9 @@ func (n *PeerNodes) handleLinkLoss(node *peerNode) {
 	o.linked.Store(false)
 	if resumed {
 		o.resend.putBack(sentMessages)
-		if !n.isAlive(node) { // a node that stops ends its epoch before its links; see EpochEnded
+		// A peer that stops ends its epoch before it closes its links, so EpochEnded has already
+		// run and could not drop these messages.
+		if !n.isAlive(node) {
 			o.resend.dropMessages()
 		}
 	}
@@ -274,8 +276,9 @@ func (n *PeerNodes) sendBuffered(o *peerStream, h outgoingMessage) {
 	o.stream.Add(framePublish, appendHead(appendDestination(nil, &to), h.m, h.m.Author, n.b.Now()), h.m.Topic, h.m.Props, h.m.Payload)
 }
 
-// track gives a message the link's next number, and marks its destination so that the peer does the
-// same. The caller must hold mu, and must then add the message to the stream.
+// track records a forwarded message as unacknowledged, under the link's next sequence number. The
+// number is not sent: track sets to.isNumbered, and the peer counts the messages with that flag.
+// The caller must hold mu, and must then add the message to the stream.
 func (ps *peerStream) track(to *remoteRecipients, f unackedForward) {
 	to.isNumbered = true
 	ps.sent.add(f)

@@ -52,8 +52,8 @@ func (n *PeerNodes) BuffersMessagesOf(sender uint64) bool {
 	})
 }
 
-// HandOver implements broker.Peers. Messages from an outbox stay, because its owner routes them
-// again.
+// HandOver implements broker.Peers. Messages from an outbox are not handed over, because the
+// outbox's owner routes them again.
 func (n *PeerNodes) HandOver(owners map[uint64]uint64) {
 	type frame struct {
 		to   *peerNode

@@ -89,7 +89,7 @@ func (n *PeerNodes) Rank(m *message.Message, connection uint64) uint64 {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if n.isSuperseded(m, connection, k.versions[string(m.Topic)]) {
-		return connection // which is lower than the topic's version
+		return connection // lower than the topic's version, so Retain rejects it
 	}
 	version := n.assignVersion(m.Sender, connection, k.highestVersion(m.Topic))
 	if k.ranked == nil {

@@ -130,7 +130,7 @@ type peerNode struct {
 	silent   atomic.Bool
 	isVacant atomic.Bool // as reported on the current link; see vacancy.go
 	diskLow  atomic.Bool // the peer has reported low disk space on the current link
-	// memoryRefusal is the last one that the peer has reported on the current link, or nil.
+	// memoryRefusal is the last refusal that the peer has reported on the current link, or nil.
 	memoryRefusal atomic.Pointer[broker.MemoryRefusal]
 	// The field lost is the time at which the link to the peer last closed, expressed as a
 	// connection number. The clients that connected after that time are announced on the next link.
@@ -155,8 +155,8 @@ type peerNode struct {
 	owesDigest atomic.Bool             // retained messages must be compared; see beginRetainedSync
 	watermark  atomic.Uint64           // see frameWatermark
 	linkedAt   atomic.Uint64           // a connection number from the start of the last link
-	// greetingDeadline is a connection number until which reattachments wait for the peer to
-	// confirm a new link, or 0.
+	// greetingDeadline is the time, as a connection number, until which reattachments wait for the
+	// peer to confirm a new link. It is 0 if they need not wait.
 	greetingDeadline atomic.Uint64
 	missed           missedConnections
 	out              peerStream
@@ -339,8 +339,9 @@ const (
 	// frameFence is like a frameMissed for all topics, but applies only while the receiver is in an
 	// epoch that the cluster has ended. Body: the number of that epoch as a uvarint.
 	frameFence = 52
-	// frameDiskState reports whether the sender is low on disk space, and whether its memory
-	// is full. The body has one byte for each, which is 1 if so.
+	// frameDiskState reports whether the sender is low on disk space, and whether its memory is
+	// full. The body has one byte for each, which is 1 if so, followed by
+	// broker.MemoryRefusal.Tenant.
 	frameDiskState = 25
 	// frameAskCopies requests the receiver's copies of the filters of shards that have no owner.
 	// The body is a bit mask of those shards, encoded as a uvarint.

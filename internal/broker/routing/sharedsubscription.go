@@ -128,7 +128,9 @@ func (w *forwardingWorker) choose(m *message.Message, bids []shareCandidateNode)
 		}
 		total += bids[i].members
 	}
-	if total == 0 { // the members are about to connect or to leave
+	// No member is connected, so weight the nodes equally. Their members are about to connect or to
+	// leave.
+	if total == 0 {
 		for i := range bids {
 			bids[i].members = 1
 		}

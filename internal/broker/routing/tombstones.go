@@ -77,7 +77,8 @@ func (n *PeerNodes) beginRound(upTo uint64) *tombstoneDigests {
 	return a.mine
 }
 
-// ForgetUnsharedTombstones implements broker.Peers. The rounds are otherwise driven by the links.
+// ForgetUnsharedTombstones implements broker.Peers. The links to the peers normally start the
+// rounds of tombstone deletion, but the only node of a cluster has no links.
 func (n *PeerNodes) ForgetUnsharedTombstones() {
 	if n.IsOnlyNode() {
 		n.beginRound(n.connects.round())

@@ -5,17 +5,18 @@ import (
 	"sync/atomic"
 )
 
-// A node is vacant while it is drained, has no connections and serves no sessions. No client's
-// claim, subscription or retained message concerns it, so its peers send it these without waiting.
-// A distant node that only breaks ties then adds no latency.
+// A node is vacant while it is drained, has no connections and serves no sessions. Its peers still
+// send it takeover requests, subscriptions and retained messages, but do not wait for its
+// responses, because no client is affected. A distant node that serves only as a tiebreaker for the
+// quorum then adds no latency.
 //
-// Before a vacant node accepts a client, it tells its peers and waits for their receipts. These
-// follow everything that the peers have not waited for.
+// Before a vacant node accepts a client, it tells its peers and waits for their receipts. Each
+// receipt arrives after everything that the peer has sent without waiting.
 
 // frameVacant reports whether the sender is vacant, in one byte.
 const frameVacant = 55
 
-// vacancy is this node's own state.
+// vacancy records whether this node is vacant, and whether its peers may still assume so.
 type vacancy struct {
 	isDrained func() bool // see WatchDrain; may be nil
 
@@ -94,8 +95,8 @@ func (w *forwardingWorker) EndVacancy(done func()) {
 // isAwaited reports whether clients of this node wait for the peer's responses.
 func (n *peerNode) isAwaited() bool { return n.responds() && !n.isVacant.Load() }
 
-// hasAwaitedMajority reports whether a majority stores a retained message that waits for no vacant
-// node.
+// hasAwaitedMajority reports whether this node and the peers that it waits for form a majority. A
+// retained message is then stored by a majority without waiting for the vacant nodes.
 func (n *PeerNodes) hasAwaitedMajority() bool {
 	awaited := 0
 	for _, o := range *n.all.Load() {

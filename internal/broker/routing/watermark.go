@@ -24,21 +24,23 @@ const (
 	// frameWatermark carries the sender's next connection number, as a uvarint.
 	frameWatermark    = 45
 	watermarkInterval = 100 * time.Millisecond
-	// watermarkLifetime is how long after its watermark a linked peer replaces no connection
-	// without this node's response. The peer first has to close the link or to wait for
-	// takeoverTimeout.
+	// watermarkLifetime is how long after its watermark a linked peer cannot replace a connection
+	// of this node unnoticed. To accept the client without this node's response, the peer must
+	// first close the link or wait for takeoverTimeout.
 	watermarkLifetime = mesh.MinSilence
-	// recentWatermark is the age up to which a watermark is from after a pause of this process.
+	// recentWatermark is the maximum age of a watermark that KnowsTakeovers accepts as having been
+	// sent after a pause of this process.
 	recentWatermark = 500 * time.Millisecond
 )
 
-// sendWatermarks sends this node's clock until the link closes. The link's announcements of clients
-// must precede it.
+// sendWatermarks sends this node's clock until the link closes. It must be started after
+// announceClients, because a watermark implies that all earlier connections have been announced.
 func (n *PeerNodes) sendWatermarks(s *mesh.Stream) {
 	tick := time.NewTicker(watermarkInterval)
 	defer tick.Stop()
 	for {
-		// The clock stops while the peer is silent, so that it expires before the link is closed.
+		// Subtract the time for which the peer has been silent. The watermark then stops advancing,
+		// and expires on the peer before this node closes the link for silence.
 		s.Add(frameWatermark, binary.AppendUvarint(nil, n.connects.next(n.self)-uint64(s.Silence().Microseconds())<<nodeBits))
 		s.Flush()
 		select {
@@ -49,8 +51,9 @@ func (n *PeerNodes) sendWatermarks(s *mesh.Stream) {
 	}
 }
 
-// handleWatermark records a peer's clock. The peers do not announce their connections to a node
-// that they have declared dead, because it closes all of its own.
+// handleWatermark records a peer's watermark, unless this node may have been declared dead. Peers
+// do not announce their connections to a dead node, which must close all its connections anyway, so
+// the watermark would claim knowledge that this node lacks.
 func (n *PeerNodes) handleWatermark(o *peerNode, number uint64) {
 	n.connects.observe(number)
 	if n.IsConfirmedAlive() {
@@ -58,9 +61,9 @@ func (n *PeerNodes) handleWatermark(o *peerNode, number uint64) {
 	}
 }
 
-// lastKnown returns the connection number up to which this node knows all connections that have
-// replaced one of its own, if a watermark holds for the given time. now is the current number, and
-// the highest result.
+// lastKnown returns the connection number up to which this node knows of all connections that have
+// replaced one of its own. That is the lowest watermark of the live peers, with lifetime added for
+// each linked peer. now is the current connection number, and the result never exceeds it.
 func (n *PeerNodes) lastKnown(now uint64, lifetime time.Duration) uint64 {
 	return n.lastKnownOf(func(*peerNode) bool { return true }, now, lifetime)
 }
@@ -118,7 +121,7 @@ func (n *PeerNodes) lastOwned(sender, now uint64) uint64 {
 	return n.releases.bound(sender, n.lastKnown(now, watermarkLifetime))
 }
 
-// bound returns the clock of the sender's takeover request if there is one and it is below known.
+// bound returns known, or the clock of the sender's pending takeover request if that is lower.
 func (p *pendingReleases) bound(sender, known uint64) uint64 {
 	if p.count.Load() > 0 {
 		p.mu.Lock()
@@ -140,16 +143,19 @@ func (n *PeerNodes) IsContested(topic []byte, sender, connection uint64) bool {
 	return n.followsUnknownTakeover(sender, connection, n.RetainedVersion(topic)) && !n.IsInMinority()
 }
 
-// followsUnknownTakeover reports whether another node has retained the version current at a time
-// when it may already have replaced the connection.
+// followsUnknownTakeover reports whether a topic's retained message, which has the version current,
+// was published through another node at a time when the given connection may already have been
+// replaced without this node's knowledge.
 func (n *PeerNodes) followsUnknownTakeover(sender, connection, current uint64) bool {
 	const isWill = 1 << nodeBits
 	if connection == 0 || current <= connection || uint8(current) == uint8(n.self) || current&isWill != 0 {
 		return false
 	}
-	// An unreachable node does not count if this node's link to the writer of the current
-	// message has outlasted it. The failure is then not this node's, so its clients had no cause to
-	// leave. Otherwise each failure would delay all topics that are written through several nodes.
+	// Ignore an unreachable peer if its last watermark arrived while this node already had its
+	// present link to the node that wrote the current message. That link has survived, so the
+	// failure is the peer's, and this node's clients had no reason to reconnect elsewhere. Without
+	// this exception, each node failure would delay all topics that are written through several
+	// nodes.
 	linkedAt := uint64(math.MaxUint64)
 	for _, o := range *n.all.Load() {
 		if uint8(o.number) == uint8(current) && o.out.linked.Load() {
@@ -178,8 +184,9 @@ func (n *PeerNodes) isSuperseded(m *message.Message, connection, current uint64)
 // assignVersion returns the version of a retained message that replaces the version current.
 // connection is the number of the client connection from which it was just read, or 0.
 //
-// If that connection may have been replaced, the message ranks at the last moment at which it had
-// not been. It then loses against the client's later messages, which this node does not know yet.
+// If that connection may have been replaced, the version is from the last moment at which the
+// connection was certainly current. The message is then older than any that the client has
+// published on a new connection, which this node may not have received yet.
 func (n *PeerNodes) assignVersion(sender, connection, current uint64) uint64 {
 	now := n.connects.next(n.self)
 	known := n.lastOwned(sender, now)
@@ -204,11 +211,13 @@ func (n *PeerNodes) RankDisconnect(will *message.Message, connection uint64) uin
 	return n.assignVersion(will.Sender, connection, current)
 }
 
-// maxMissedConnections limits the memory for a peer that the cluster cannot declare dead.
+// maxMissedConnections limits the announcements that are kept for an unreachable peer. The limit
+// matters if the cluster cannot declare that peer dead.
 const maxMissedConnections = 1 << 16
 
 // missedConnections holds the announcements that a live peer has missed because its link was down.
-// The clients may have left again when it returns. It is safe for concurrent use.
+// They cannot be rebuilt from the connected clients, because a client may have disconnected by the
+// time the link is back. It is safe for concurrent use.
 type missedConnections struct {
 	mu     sync.Mutex
 	frames [][]byte // each is a kind and a body, without a will

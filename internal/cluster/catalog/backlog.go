@@ -75,7 +75,8 @@ func BacklogPolicyOf(cfg *config.Config) BacklogPolicy {
 	}
 }
 
-// settingsOf returns the settings of a backlog whose creator has the given quota, or 0.
+// settingsOf returns the queue settings of a backlog. maxBytes is the QueueRecord.ByteQuota of the
+// backlog, or 0 for none.
 func (p *BacklogPolicy) settingsOf(maxBytes config.Size) QueueSettings {
 	s := QueueSettings{config.Queue{
 		Partitions: 1, Retention: "work", Overflow: "drop_oldest", ReplicaSync: "quorum", Dispatch: p.Strategy,
@@ -87,8 +88,9 @@ func (p *BacklogPolicy) settingsOf(maxBytes config.Size) QueueSettings {
 	return s
 }
 
-// JoinBacklog is the change that records a new subscriber of a backlog, so that an EndBacklog from
-// before it fails. The error is ErrNotFound if the backlog does not exist, unless Create is set.
+// JoinBacklog is the change that records a new subscriber of a backlog. It increments
+// QueueRecord.Joins, so that an EndBacklog that was prepared earlier fails. The error is
+// ErrNotFound if the backlog does not exist, unless Create is set.
 type JoinBacklog struct {
 	Name   string `json:"name"`
 	Create bool   `json:"create,omitempty"`
@@ -164,8 +166,8 @@ func (t *Table) joinBacklog(c *JoinBacklog) (uint64, error) {
 	return r.ID, nil
 }
 
-// hasRoomForBacklog reports whether the limit, the share of a user or tenant, and its quota allow
-// another backlog.
+// hasRoomForBacklog reports whether another backlog may be created. It checks the cluster's limit,
+// the share of that limit that one user or tenant may take, and c.MaxOfCreator.
 func (t *Table) hasRoomForBacklog(c *JoinBacklog) bool {
 	limit, quota, own := t.Configuration.Backlogs.MaxBacklogs, c.MaxOfCreator, 0
 	if of := TenantOfBacklog(c.Name); of != "" {
@@ -196,7 +198,7 @@ func (t *Table) endBacklog(c *EndBacklog) (uint64, error) {
 	return c.ID, nil
 }
 
-// setBacklogPolicy applies a policy to the existing backlogs too.
+// setBacklogPolicy stores the policy for new backlogs, and updates the settings of existing ones.
 func (t *Table) setBacklogPolicy(p BacklogPolicy) {
 	if t.Configuration.Backlogs == p {
 		return

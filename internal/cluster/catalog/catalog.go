@@ -118,7 +118,8 @@ type CreateQueue struct {
 	// Unreachable lists the nodes to which the proposing node has no link. They are the last choice
 	// for replicas.
 	Unreachable []uint64 `json:"unreachable,omitempty"`
-	// Inherited makes a dead-letter queue follow its source, in the settings that equal these.
+	// Inherited is set for a dead-letter queue, and holds the settings derived from its source
+	// queue. Each setting that equals its value in Inherited follows later changes of the source.
 	Inherited *QueueSettings `json:"inherited,omitempty"`
 	// Subscribers holds the subscribers that remain from a deleted queue with this name.
 	Subscribers Subscribers `json:"subscribers,omitzero"`
@@ -289,7 +290,8 @@ func (t *Table) create(c *CreateQueue) (uint64, error) {
 	if err := errors.Join(CheckName(c.Name), c.Settings.Check()); err != nil {
 		return 0, err
 	}
-	backlogs := len(t.Backlogs()) // they have their own limit
+	// Backlogs have their own limit, so they count neither as queues nor as partitions here.
+	backlogs := len(t.Backlogs())
 	partitions, made := c.Settings.Partitions-backlogs, 0
 	for _, r := range t.Queues {
 		partitions += len(r.Groups)
@@ -384,8 +386,9 @@ func (t *Table) alter(c *AlterQueue) (uint64, error) {
 	return r.ID, nil
 }
 
-// updateDeadLetterQueue makes a dead-letter queue follow its source, if both exist. name is that of
-// either. It reports whether the settings have changed.
+// updateDeadLetterQueue updates the settings that a dead-letter queue inherits from its source
+// queue, if both exist. name may be that of either queue. It reports whether the dead-letter
+// queue's settings have changed.
 func (t *Table) updateDeadLetterQueue(name string) bool {
 	name = strings.TrimSuffix(name, DeadLetterSuffix)
 	source := t.FindQueue(name)
@@ -424,8 +427,11 @@ func (t *Table) remove(c *DeleteQueue) (uint64, error) {
 	r := t.Queues[i]
 	t.Queues = slices.Delete(t.Queues, i, i+1)
 	t.rememberDeleted(c)
-	if r.Declaration != nil { // it must always exist, so it only loses its data
-		// They were valid before.
+	// A queue that the configuration declares must always exist, so it is replaced with an empty
+	// one.
+	if r.Declaration != nil {
+		// create cannot fail: the name is free, no limit is given, and the name and the settings
+		// were validated when the queue was declared.
 		_, _ = t.create(&CreateQueue{Name: r.Name, Settings: *r.Declaration})
 		t.setDeclaration(r.Name, r.Declaration)
 	}

@@ -26,9 +26,10 @@ type Configuration struct {
 
 // ConfigVersion is one version of the cluster settings. It is immutable.
 type ConfigVersion struct {
-	Number   uint64          `json:"number"` // counts from 1; 0 stands for the defaults
-	ID       string          `json:"id"`     // random; tells a proposer whether its change has won
-	Time     int64           `json:"time"`   // node time in milliseconds
+	Number uint64 `json:"number"` // counts from 1; 0 stands for the defaults
+	// ID is random. After an unknown outcome, it tells the proposer whether its change was applied.
+	ID       string          `json:"id"`
+	Time     int64           `json:"time"` // node time in milliseconds
 	Author   string          `json:"author,omitempty"`
 	Comment  string          `json:"comment,omitempty"`
 	Settings config.Document `json:"settings,omitempty"`
@@ -64,7 +65,8 @@ func (t *Table) IsFormed() bool {
 // unless Previous is the number of the current version.
 type ApplyConfiguration struct {
 	Previous uint64 `json:"previous"`
-	// Version is nil if only Queues may differ.
+	// Version is the new version. It is nil if the settings stay the same, and only what derives
+	// from them, such as Queues, is updated.
 	Version *ConfigVersion `json:"version,omitempty"`
 	// Queues holds all declared queues by name, including those of connectors and of the history.
 	Queues map[string]QueueSettings `json:"queues,omitempty"`
@@ -117,7 +119,8 @@ func (t *Table) applyConfiguration(c *ApplyConfiguration) (uint64, error) {
 	}
 	if c.Version != nil {
 		for _, name := range c.Version.Files {
-			if t.Documents[name].Version == 0 { // a concurrent change has deleted it
+			// A concurrent change may have deleted the document with the file's content.
+			if t.Documents[name].Version == 0 {
 				return 0, ErrOutdated
 			}
 		}
@@ -127,7 +130,8 @@ func (t *Table) applyConfiguration(c *ApplyConfiguration) (uint64, error) {
 	return t.Configuration.Current().Number, nil
 }
 
-// declareQueues creates, alters and releases queues so that they agree with c.Queues.
+// declareQueues creates and alters queues so that they agree with c.Queues. A queue that is not
+// declared any more stops capturing topics, and keeps its messages.
 func (t *Table) declareQueues(c *ApplyConfiguration) error {
 	for i, old := range t.Queues {
 		if _, stays := c.Queues[old.Name]; old.Declaration != nil && !stays {
@@ -136,7 +140,8 @@ func (t *Table) declareQueues(c *ApplyConfiguration) error {
 			t.Queues[i] = &r
 		}
 	}
-	// The history sorts first, and a source sorts before its dead-letter queue.
+	// The sorted order is the same on all replicas, and handles each source queue before its
+	// dead-letter queue.
 	for _, name := range slices.Sorted(maps.Keys(c.Queues)) {
 		if err := t.declareQueue(c, name); err != nil {
 			return fmt.Errorf("queue %s: %w", name, err)
@@ -179,8 +184,9 @@ func (t *Table) setDeclaration(name string, s *QueueSettings) {
 	t.Queues[i] = &r
 }
 
-// LimitFor converts a configured limit on queues or partitions into that of CreateQueue, which
-// counts the history. 0 means no limit.
+// LimitFor converts a configured limit on queues or partitions into the limit for a CreateQueue of
+// the named queue. The configured limit excludes the history queue, but CreateQueue counts it. 0
+// means no limit.
 func (t *Table) LimitFor(name string, limit int) int {
 	switch {
 	case name == History || limit == 0:

@@ -41,7 +41,7 @@ func (t *Table) WasDeleted(name string) bool {
 }
 
 func (t *Table) rememberDeleted(c *DeleteQueue) {
-	const overhead = 24 // of an object in JSON
+	const overhead = 24 // estimated bytes of JSON syntax for each queue or group
 	t.Deleted = append(slices.Clip(t.Deleted), c)
 	size := 0
 	for i, d := range slices.Backward(t.Deleted) {

@@ -28,7 +28,8 @@ type roundTripMeter struct {
 
 func (m *roundTripMeter) get() time.Duration { return time.Duration(m.shortest.Load()) }
 
-// record adds a sample. The first one of a link replaces all others, because its route may differ.
+// record adds a sample. The first sample of a new link replaces all others, because the link may
+// take a different route than the previous one.
 func (m *roundTripMeter) record(sample time.Duration, isFirst bool) {
 	const kept = 5
 	m.mu.Lock()
@@ -100,17 +101,18 @@ func (l *link) confirm() error {
 	}
 }
 
-// missableBeats returns the number of heartbeats that the peer may miss. TCP needs up to two round
-// trips to replace a lost one.
+// missableBeats returns the number of heartbeats that the peer may miss before its link is closed.
+// It adds two round trips, which TCP may need to retransmit a lost heartbeat.
 func (p *peer) missableBeats(roundTrip time.Duration) int32 {
 	configured := int32(p.mesh.o.FailureTimeout / heartbeatInterval)
 	return max(p.detector.threshold(), configured) + int32(2*min(roundTrip, maxRoundTrip)/heartbeatInterval)
 }
 
-// Clients wait for a linked node, and each link counts as contact with it. A node whose links keep
-// failing would therefore delay them for ever, and never be declared dead. As in BGP's route flap
-// damping (RFC 2439), a direct link to such a node must first stay up without being used. A relayed
-// link need not, because the relay's own links have passed that test.
+// Client requests wait for any node that has a link, and each new link counts as contact with that
+// node. A node whose links keep failing (flapping) would therefore delay clients forever, and never
+// be declared dead. As in BGP's route flap damping (RFC 2439), a direct link to such a node must
+// first stay up without being used. This period is the link's probation. A relayed link has no
+// probation, because the relay's own links have passed that test.
 const (
 	// stableTime is the shortest life of a link that does not count as a flap. It is also the
 	// length of a probation.
@@ -145,8 +147,8 @@ func (p *peer) recordLinkEnd(l *link) {
 	}
 }
 
-// probationFor returns how long the new link l must work before this node uses it. A node that
-// needs the link for a majority takes what it can get.
+// probationFor returns how long the new link l must work before this node uses it. There is no
+// probation while this node lacks a majority, because it may need the link to reach one.
 func (p *peer) probationFor(l *link) time.Duration {
 	hasMajority := p.mesh.hasMajority()
 	p.mu.Lock()

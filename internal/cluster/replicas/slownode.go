@@ -17,15 +17,18 @@ const (
 	slowWrite      = 500 * time.Millisecond
 	slowChecks     = 10
 	slowHoldChecks = 60
-	// The disk also counts as slow once it has cost the node leaderships in stuckChecks checks,
-	// with fewer than slowChecks between them. They would otherwise be handed back, and lost again.
+	// The disk also counts as slow once slow writes have made the node give up leaderships in
+	// stuckChecks checks, with fewer than slowChecks checks between one and the next. Otherwise the
+	// leaderships would be handed back to the node, and lost again.
 	stuckChecks = 3
 )
 
 type slowDiskDetector struct {
-	streak, hold      int
-	transfers         uint64 // at the last check
-	stuck, sinceStuck int    // checks with and after a transfer
+	streak, hold int
+	transfers    uint64 // result of CountStuckTransfers at the last check
+	// stuck counts the checks that found a new transfer, and sinceStuck the checks since the last
+	// of them.
+	stuck, sinceStuck int
 }
 
 // recordTransfers records the result of replog.Host.CountStuckTransfers at one check.

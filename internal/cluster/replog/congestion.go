@@ -31,15 +31,16 @@ func (g *Group) holdsProposals() bool {
 
 // catchUpAppend is an append of committed entries that a follower has not applied yet.
 type catchUpAppend struct {
-	last  uint64 // index
+	last  uint64 // index of the append's last entry
 	bytes int64
 }
 
 // withoutCongestion removes the appends that would congest a follower. The leader sends them again,
 // as if the network had lost them.
 //
-// A follower that catches up receives entries much faster than they were proposed, so it also
-// counts those that it has yet to apply.
+// A follower that catches up receives entries much faster than they were proposed. The committed
+// entries that it has received but not applied yet therefore count against the state machine's room
+// too.
 func (g *Group) withoutCongestion(messages []receivedMessage) []receivedMessage {
 	m, ok := g.machine.(CongestibleMachine)
 	if !ok || len(messages) == 0 {

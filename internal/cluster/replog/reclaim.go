@@ -4,13 +4,13 @@ import (
 	"go.etcd.io/raft/v3/tracker"
 )
 
-// A group under load discards entries as a side effect of its writes; see snapshotAndCompact.
-// Host.DiscardDead does so without writes, whenever the dead entries outweigh the snapshot that
-// replaces them.
+// A log entry is dead once the state machine does not need it any more. A group under load discards
+// dead entries as a side effect of its writes; see snapshotAndCompact. Host.DiscardDead does so
+// without writes, whenever the dead entries are larger than the snapshot that replaces them.
 
 const (
-	// minDeadBytes is the amount of dead entries that a group may keep, and minDeadBytesIfFull
-	// replaces it on a full disk.
+	// minDeadBytes is the size of the dead entries that a group may keep. minDeadBytesIfFull
+	// applies instead on a full disk.
 	minDeadBytes, minDeadBytesIfFull = 64 << 10, 4 << 10
 	// quietBytes is how much a group may apply between two checks, and still count as quiet.
 	quietBytes = 64 << 10
@@ -73,7 +73,9 @@ func (g *Group) discardDead(isFull bool) (isDone bool) {
 		if d := m.Durable(); d < g.handedIndex {
 			last = min(last, d)
 		}
-		if len(g.conf().nodes) > 1 { // a follower that misses the entries needs the whole state
+		// A follower that misses discarded entries must be sent the whole state. Keep the entries
+		// while they are small in comparison.
+		if len(g.conf().nodes) > 1 {
 			least = max(least, m.StateBytes()/2)
 		}
 	}
@@ -90,7 +92,7 @@ func (g *Group) discardDead(isFull bool) (isDone bool) {
 		g.discardUpTo(base)
 	}
 	if needsSnapshot && isDone {
-		g.snap.discarded = 0 // the new snapshot does not describe them
+		g.snap.discarded = 0 // the new snapshot does not describe the discarded entries
 	}
 	return isDone && (g.store.base.Index >= last || g.bytesUpTo(last) < least)
 }

@@ -148,7 +148,8 @@ func (s *raftStorage) Entries(lo, hi, maxSize uint64) ([]*raftpb.Entry, error) {
 	case lo <= s.appliedEarly:
 		return s.placeholders(lo, min(hi, s.appliedEarly+1))
 	}
-	s.reusable = nil // Raft may keep the result
+	// Raft may keep the returned entries, so their data must not return to the pool.
+	s.reusable = nil
 	from := s.recentFrom()
 	if lo >= from {
 		return limitSize(s.recent[lo-from:hi-from:hi-from], maxSize), nil

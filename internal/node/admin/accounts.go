@@ -264,7 +264,8 @@ func (a *api) setRules(ctx context.Context, in *struct{ Body RuleChange }) (Rule
 			return next, Invalid("%v", err)
 		}
 		next.SetFile(configuration.RulesKey, configuration.NewFile(name, text))
-		// A dynamic security file has both.
+		// A Mosquitto dynamic security file holds both the users and the ACL rules, so both
+		// settings must get the new content.
 		if next.Files[configuration.UsersKey] == old && old.Name != "" {
 			next.SetFile(configuration.UsersKey, next.Files[configuration.RulesKey])
 		}

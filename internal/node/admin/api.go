@@ -34,8 +34,8 @@ type api struct {
 	updateSlot     chan struct{}            // see beginUpdate
 }
 
-// beginUpdate waits for other read-modify-write updates, which may wait for the cluster. The result
-// ends the update.
+// beginUpdate waits until no other read-modify-write update is in progress. That can take long,
+// because an update may wait for the cluster. The caller must call end when its update is done.
 func (a *api) beginUpdate() (end func()) {
 	a.updateSlot <- struct{}{}
 	return func() { <-a.updateSlot }

@@ -283,7 +283,8 @@ func (a *api) client(ctx context.Context, in *ClientParams) (out ClientDetail, e
 		}
 	}
 	if a.Member != nil && found.Connected && len(found.Quotas) > 0 {
-		// The node with the socket limits the client's publishes.
+		// Publishes are throttled on the node that has the client's socket, which need not own the
+		// session. Ask all nodes.
 		limits, _, _ := callNodes(ctx, &a.NodeComponents, peerCall{method: "Throttle"}, &in.Client, a.localThrottle)
 		for _, r := range limits {
 			found.Throttled = cmp.Or(found.Throttled, *r.value)

@@ -209,11 +209,13 @@ func (a *api) edit(current *configuration.State, c *ConfigChange) (next configur
 		next = own.Clone()
 	case c.Rollback != nil:
 		old, found := current.FindVersion(*c.Rollback)
-		if !found || *c.Rollback == 0 && !current.Version.IsStandalone { // a cluster begins at 1
+		// Version 0 stands for the defaults. A cluster never ran with it, because its first version
+		// is 1.
+		if !found || *c.Rollback == 0 && !current.Version.IsStandalone {
 			return next, NotFound("version %d of the settings is not kept; to list the versions, run `millrace config history`", *c.Rollback)
 		}
 		next = old
-		// The file of a standalone node stays as it is.
+		// A rollback does not change the settings that a standalone node's own file sets.
 		for _, key := range current.Version.FileKeys {
 			next.Settings[key] = current.Settings[key]
 			if f, isFile := current.Files[key]; isFile {
@@ -302,7 +304,9 @@ func (nc *NodeComponents) propose(ctx context.Context, edit Edit) (p *configurat
 	if err = cmp.Or(err, nc.reportProblems(all)); err != nil {
 		return nil, result, err
 	}
-	known := map[config.Reference]string{} // a rollback must work while a node is down
+	// A new reference must be allowed by every node, so it is rejected while a node is down. The
+	// references of the kept versions are exempt, so that a rollback still works then.
+	known := map[config.Reference]string{}
 	for _, v := range current.Versions() {
 		maps.Copy(known, v.Settings.References())
 	}
@@ -343,7 +347,8 @@ func (nc *NodeComponents) checkFileKeys(p *configuration.Proposal) error {
 	} else if nc.Member != nil {
 		return nil
 	}
-	if own, err := nc.Config.ReadOwn(); err == nil { // otherwise it cannot be reloaded either
+	// If the file cannot be read, it cannot be reloaded either, so its new keys are ignored.
+	if own, err := nc.Config.ReadOwn(); err == nil {
 		for _, key := range slices.Sorted(maps.Keys(own.Settings)) {
 			if changes(key) {
 				return ReadOnly("%s is set by the node's own configuration; to apply that, run `millrace reload`", key)
@@ -384,7 +389,8 @@ func (nc *NodeComponents) commit(ctx context.Context, p *configuration.Proposal,
 	callerFromContext(ctx).addAuditField("version", result.Version)
 	nc.Config.Apply(false)
 	nc.Replicas.AwaitNodes(ctx)
-	// A secret or file may have changed although the settings have not. This node responds.
+	// If the settings are unchanged, the nodes reread their secrets and files, which may have
+	// changed. The error is ignored, because at least this node responds.
 	request := &configStatusRequest{Rereads: result.Version == result.Previous}
 	all, missing, _ := callNodes(ctx, nc, peerCall{method: "ConfigStatus", timeout: checkTimeout}, request, nc.localConfigStatus)
 	result.Missing = missing
@@ -439,7 +445,9 @@ func (a *api) exportConfig(_ context.Context, in *struct {
 	if !found {
 		return out, NotFound("version %d of the settings is not kept", out.Version)
 	}
-	if out.Version == current.Version.Number { // with the files of a standalone node
+	// The catalog lacks the files that a standalone node's own configuration names, but
+	// current.Content includes them.
+	if out.Version == current.Version.Number {
 		content = current.Content
 	}
 	var text bytes.Buffer

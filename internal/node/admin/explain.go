@@ -58,7 +58,7 @@ func (a *api) explain(ctx context.Context, in *explainInput) (out Findings, err 
 			return json.Unmarshal(response.body.Bytes(), result)
 		}
 		f := &Failure{Message: http.StatusText(response.code), status: response.code}
-		_ = json.Unmarshal(response.body.Bytes(), f) // the status remains
+		_ = json.Unmarshal(response.body.Bytes(), f) // on failure, f keeps the HTTP status text
 		return f
 	})
 	return out, err

@@ -245,7 +245,8 @@ func (a *api) alterQueue(ctx context.Context, in *struct {
 	if r == nil || r.Declaration == nil || in.Queue == catalog.History {
 		return a.updateQueueSettings(ctx, in.Queue, in.Body.applyTo)
 	}
-	// The settings of a declared queue belong to the cluster settings. A pause does not.
+	// The settings of a declared queue are changed through the cluster settings. Only pausing and
+	// resuming change the queue directly.
 	next := catalog.QueueSettings{Queue: r.Settings.Clone()}
 	if err := in.Body.applyTo(&next); err != nil {
 		return Queue{}, err
@@ -257,7 +258,8 @@ func (a *api) alterQueue(ctx context.Context, in *struct {
 		return Queue{}, ReadOnly("connector %s defines this queue; change the settings in connectors.%[1]s", name)
 	}
 	if len(values) > 0 {
-		// As for any other queue, the request itself confirms the rest.
+		// As for an undeclared queue, the request itself confirms the risks of the change. Only a
+		// change of the capture filters, or one that loses messages, needs in.Confirm.
 		keepsCaptures := slices.Equal(next.Capture, r.Settings.Capture)
 		if err := a.setKeys(ctx, confirmationOf(in.Confirm, keepsCaptures), values); err != nil {
 			return Queue{}, err

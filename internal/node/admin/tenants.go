@@ -144,7 +144,9 @@ func (a *api) surveyTenants(ctx context.Context, only tenant.ID) (*tenantSurvey,
 		s.queues[id] = append(s.queues[id], q)
 		of(id).Queues++
 	}
-	for _, q := range a.Queues.Backlogs() { // they count as storage
+	// The backlogs of a tenant's shared subscriptions count toward its storage, but not toward its
+	// number of queues.
+	for _, q := range a.Queues.Backlogs() {
 		if id := catalog.TenantOfBacklog(q.Name); id != "" {
 			of(id)
 			s.queues[id] = append(s.queues[id], q)

@@ -118,7 +118,8 @@ type clusterTenants struct {
 }
 
 // askAboutTenants asks all nodes about the tenant named only, or about all tenants if that is
-// empty. Every node that has responded then has the counters of the result, so they cannot fall.
+// empty. It then sends the merged traffic counters back to the nodes, so that a later request to
+// another node cannot return lower values.
 func (nc *NodeComponents) askAboutTenants(ctx context.Context, only tenant.ID) (*clusterTenants, error) {
 	q := &tenantsRPCRequest{Traffic: selectTenant(nc.Tenants.Save(nil), only), Reports: true, Tenant: only}
 	responses, missing, err := callNodes(ctx, nc, peerCall{method: "Tenants"}, q, nc.localTenants)

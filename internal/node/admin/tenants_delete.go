@@ -101,7 +101,9 @@ func (nc *NodeComponents) isDeleting(ban *bans.Record) bool {
 // runDeletion runs the steps until one fails.
 func (nc *NodeComponents) runDeletion(ctx context.Context, ban *bans.Record) {
 	w, id := nc.Tenants, tenant.ID(ban.Value)
-	// A node that does not know of the ban can add data after any step, for the name's next owner.
+	// A node that has not applied the ban could still add data after any step, and the next tenant
+	// with this name would inherit that data. The last step therefore runs only if all nodes have
+	// confirmed the ban.
 	unconfirmed := nc.Replicas.AwaitNodes(ctx)
 	for i, step := range deletionSteps {
 		if !nc.isDeleting(ban) || !nc.coordinatesDeletions() {
@@ -201,7 +203,9 @@ func (nc *NodeComponents) handleDeletionRPC(ctx context.Context, q *deletionRPCR
 // once the wills of its clients have been published.
 func (nc *NodeComponents) repeatUntilClear(ctx context.Context, q *deletionRPCRequest) error {
 	for nc.isDeleting(&q.Ban) {
-		if q.Target == tenantRetained { // the other nodes need not publish the same removals
+		// Remove the retained messages on this node first, so that the other nodes need not publish
+		// the same removals.
+		if q.Target == tenantRetained {
 			if _, err := nc.handleDeletionRPC(ctx, q); err != nil {
 				return err
 			}

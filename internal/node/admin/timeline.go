@@ -187,7 +187,8 @@ func (a *api) listTimeline(ctx context.Context, in *struct {
 	for _, e := range slices.Backward(mergeEvents(all)) {
 		switch n := len(page.Items); {
 		case in.After != "" && e.Time >= in.After:
-		case n >= in.Limit && e.Time != page.Items[n-1].Time: // the cursor is a time
+		// The cursor is a timestamp, so a page must not end between events with the same time.
+		case n >= in.Limit && e.Time != page.Items[n-1].Time:
 			page.Next = page.Items[n-1].Time
 			return page, nil
 		default:
@@ -236,7 +237,7 @@ func mergeEvents(all []TimelineEvent) (merged []TimelineEvent) {
 	for _, e := range all {
 		key := [5]string{e.Kind, e.Code, e.Severity, e.Subject, e.Text}
 		if e.Kind == alarmEvent && e.Subject != "" {
-			key[4] = "" // the text has figures that differ
+			key[4] = "" // ignore the text, whose numbers differ between nodes
 		}
 		if i, ok := latest[key]; ok && e.Kind != adminEvent && len(e.Nodes) == 1 && !slices.Contains(merged[i].Nodes, e.Nodes[0]) {
 			first, _ := time.Parse(time.RFC3339, merged[i].Time)

@@ -8,9 +8,10 @@ import (
 	"slices"
 )
 
-// A Baseline tells an edit of a cluster node's own configuration from a file that is merely
-// outdated. For each key, it has a digest of the node's own value when that was last in effect. It
-// lacks the keys that the node did not set then.
+// A Baseline distinguishes two reasons why a cluster node's own configuration can differ from the
+// cluster settings: an operator has edited it, or the cluster settings have changed since. For each
+// key, it holds a digest of the node's own value from the last time that this value was in effect.
+// It lacks the keys that the node did not set at that time.
 type Baseline map[string]string
 
 // digest identifies the value of a key, and is empty if there is none. The path of a file does not
@@ -24,19 +25,21 @@ func (c Content) digest(key string) string {
 	return hex.EncodeToString(sum[:8])
 }
 
-// IsUnchanged reports whether own has the value of a key that was last in effect.
+// IsUnchanged reports whether the value of a key in own is still the one that the baseline records.
 func (b Baseline) IsUnchanged(own *Own, key string) bool { return b[key] == own.digest(key) }
 
 // Compare returns the sorted keys that were edited in own and differ from the current settings. It
-// also returns the next baseline, and does not modify b. If ignoresEdits is true, all of own counts
-// as outdated.
+// also returns the next baseline, and does not modify b. If ignoresEdits is true, no key counts as
+// edited, and own becomes the next baseline.
 func (b Baseline) Compare(own *Own, current Content, ignoresEdits bool) (unapplied []string, next Baseline) {
 	differs := map[string]bool{}
-	for _, c := range current.Settings.Diff(own.Settings) { // a default may be given or omitted
+	// Diff compares effective values, so it ignores a default that only one side sets explicitly.
+	for _, c := range current.Settings.Diff(own.Settings) {
 		differs[c.Key] = true
 	}
 	for _, key := range []string{UsersKey, RulesKey} {
-		// A restore leaves such a file, which no setting names.
+		// Restoring a backup can leave an EmptyUsersFile in the data directory. Unless a setting
+		// names that file, it is not an operator's edit.
 		isPlaceholder := pathIn(own.Config, key) == "" && own.Files[key].Text == EmptyUsersFile
 		differs[key] = !isPlaceholder && own.digest(key) != current.digest(key)
 	}

@@ -64,8 +64,8 @@ func (c Content) SetFile(key string, f AccessFile) {
 }
 
 // Path returns the path of the password file or the ACL rules in a node's own configuration, or ""
-// if it has none. Without the setting, that is a file in the data directory, such as a restore
-// leaves.
+// if it has none. If the setting is not given, Path looks for the file in the data directory, where
+// restoring a backup puts it.
 func Path(cfg *config.Config, key string) string {
 	return cmp.Or(pathIn(cfg, key), findInDataDir(cfg, key))
 }
@@ -89,7 +89,9 @@ func (o *Own) ListUnusedFiles() (paths []string) {
 func isSameFile(path, other string) bool {
 	a, err := os.Stat(path)
 	b, otherErr := os.Stat(other)
-	return err != nil || otherErr != nil || os.SameFile(a, b) // in doubt, it is still in use
+	// If either file cannot be examined, assume that they are the same, so that path counts as in
+	// use.
+	return err != nil || otherErr != nil || os.SameFile(a, b)
 }
 
 func findInDataDir(cfg *config.Config, key string) string {
@@ -215,8 +217,9 @@ func ReadOwn(cfg *config.Config, hasDataDir bool, previous *Own) (*Own, error) {
 	return own, nil
 }
 
-// mayBeLost reports whether path no longer exists, and has a name under which Path finds a file
-// without a setting. The data directory may have moved since.
+// mayBeLost reports whether path is missing, and has one of the default file names under which Path
+// finds a file in the data directory. It compares only the base name, because the data directory
+// may have moved.
 func mayBeLost(path, name string) bool {
 	_, err := os.Stat(path)
 	return err != nil && slices.Contains(datadir.FileNames(name), filepath.Base(path))

@@ -202,7 +202,9 @@ func (s *VersionStore) countDrops(q *queues.Queue, old, next *catalog.QueueSetti
 		isTooOld := status.Oldest != 0 && s.Queues.Clock().Now()-status.Oldest > next.MaxAge.Milliseconds()
 		switch {
 		case p.LacksLeader() && (limitsDepth || limitsBytes || isLower(int64(next.MaxAge), int64(old.MaxAge))):
-			n, isExact = n+max(1, status.Messages), false // its status may be outdated
+			// The status of a partition without a leader may be outdated, so assume at least one
+			// loss.
+			n, isExact = n+max(1, status.Messages), false
 		case isLower(int64(next.MaxAge), int64(old.MaxAge)) && isTooOld, old.Retention == "log" && next.Retention != "log" && status.Messages > 0,
 			limitsBytes && status.PendingBytes > uint64(next.MaxBytes)/parts:
 			n, isExact = n+status.Messages, false

@@ -42,8 +42,9 @@ func (s *VersionStore) Read(own *Own) *State {
 	table := s.Replicas.Table()
 	state := &State{Version: table.Configuration.Current(), table: table}
 	if s.IsStandalone && !state.Version.IsStandalone {
-		// The node is restored from a cluster's backup, and must not run that cluster's connectors.
-		// Its own file therefore replaces all settings.
+		// A standalone node has a cluster's settings, as after restoring a cluster's backup. It
+		// must not run that cluster's connectors. Marking every key as set by the file makes the
+		// node's own file replace all of them.
 		state.Version = new(*state.Version)
 		state.Version.FileKeys = slices.Sorted(maps.Keys(state.Version.Settings))
 	}
@@ -123,7 +124,8 @@ func (s *VersionStore) declare(cfg *config.Config, from *State) map[string]catal
 	for name, k := range cfg.Connectors {
 		queue := connector.QueueOf(name)
 		all[queue] = catalog.QueueSettings{Queue: connector.Queue(&k, cfg.Queues.Defaults)}
-		// Its routes cannot be parsed without the URL, and cannot have changed.
+		// The connector's URL is an unresolved reference, and its routes cannot be parsed without
+		// it. Keep the queue's declaration: a change of such a connector would have been rejected.
 		if old := from.table.FindQueue(queue); k.URL.IsReference() && old != nil && old.Declaration != nil {
 			all[queue] = *old.Declaration
 		}
@@ -221,9 +223,9 @@ func changesQueues(old, next *catalog.Table) bool {
 	return !slices.Equal(old.Queues, next.Queues) || old.Configuration.Backlogs != next.Configuration.Backlogs
 }
 
-// Seed commits the cluster settings of a starting node if they decide, and if check accepts them.
-// They decide on a standalone node, and for the first version of a cluster. No other node can join
-// before that version exists.
+// Seed commits the cluster settings from a starting node's own configuration, if check accepts
+// them. It does so on a standalone node, and in a cluster that has no version yet. Otherwise it
+// does nothing. No other node can join a cluster before its first version exists.
 func (s *VersionStore) Seed(ctx context.Context, own *Own, check func(*Proposal) error) error {
 	state := s.Read(own)
 	if !s.IsStandalone && state.table.IsFormed() {

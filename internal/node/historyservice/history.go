@@ -160,8 +160,9 @@ func (h *History) listNodes() []catalog.Node {
 	return h.member.Nodes()
 }
 
-// watchMembers records each change of the members, until ctx is done. changed signals changes of
-// the catalog, and recorded is not newer than the members that the Recorder began with.
+// watchMembers records each change of the cluster's members, until ctx is done. changed signals
+// changes of the catalog. recorded is the initial list of members. It must not be newer than the
+// list that the Recorder began with, or a change could be missed.
 func (h *History) watchMembers(ctx context.Context, changed <-chan struct{}, recorded []uint16) {
 	for {
 		select {

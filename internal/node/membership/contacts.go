@@ -51,7 +51,9 @@ func (m *LocalMember) checkContacts(ctx context.Context) error {
 func (m *LocalMember) WatchContacts(ctx context.Context) {
 	known := map[string]string{} // the cluster at each address
 	for members := m.Nodes(); len(m.cfg.Join) > 0; {
-		// The node at a member's address can only be replaced while its link is down.
+		// The node at a member's address can only be replaced while its link is down. While the
+		// members are unchanged and up, skip the addresses that are known to belong to this
+		// cluster.
 		nodes := m.Nodes()
 		isUnchanged := slices.Equal(nodes, members) && !slices.ContainsFunc(nodes, func(n catalog.Node) bool { return !m.mesh.Up(n.Number) })
 		addresses := slices.DeleteFunc(slices.Clone(m.cfg.Join), func(address string) bool { return isUnchanged && known[address] == m.id.Cluster })

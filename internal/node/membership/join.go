@@ -69,7 +69,9 @@ var errUnusableSettings = errors.New("this node has not joined the cluster, beca
 
 // requestJoin asks the node at an address to add this one to its cluster.
 func (m *LocalMember) requestJoin(ctx context.Context, address string) (*joinResponse, error) {
-	if m.rebuild.Cluster == "" { // the cluster already depends on a node that is being rebuilt
+	// Check that this node can use the cluster's settings. A node that is being rebuilt skips the
+	// check, because the cluster already depends on it.
+	if m.rebuild.Cluster == "" {
 		settings, err := callWithTimeout[config.Document](ctx, &m.caller, address, "ReadSettings", &struct{}{})
 		if err != nil {
 			return nil, err

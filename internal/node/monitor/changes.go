@@ -23,7 +23,8 @@ func (s *Sources) reportAlarmChanges(before, after []Alarm) {
 			known[key(a)] = true
 		}
 		for _, a := range list {
-			if !known[key(a)] && a.Code != "node_down" { // reportNodeChanges is faster
+			// Skip node_down, because reportNodeChanges reports the same event sooner.
+			if !known[key(a)] && a.Code != "node_down" {
 				known[key(a)] = true
 				visit(a)
 			}

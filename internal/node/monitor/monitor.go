@@ -204,7 +204,9 @@ func (m *Monitor) Scrape(s *metrics.Sample) {
 	m.refreshSample(m.clock.Now())
 	s.Alarms = map[[3]string]uint64{}
 	for _, a := range m.mu.alarms.active {
-		if strings.Contains(a.Code, "client") { // clients choose their IDs, and can be many
+		// Client IDs must not become metric labels, because clients could create any number of
+		// them.
+		if strings.Contains(a.Code, "client") {
 			a.Subject = ""
 		}
 		s.Alarms[[3]string{a.Code, a.Severity, strings.ToValidUTF8(a.Subject, "?")}]++

@@ -11,10 +11,11 @@ import (
 )
 
 const (
-	// reclaimInterval is the time between two looks at what is dead.
+	// reclaimInterval is the time between two checks for disk space that can be freed.
 	reclaimInterval = time.Second
 	// quietRate is the rate of log writes, in bytes per second, below which a node is quiet. Data
-	// that is live on a quiet node is likely to stay so, and is worth a copy.
+	// that is still needed on a quiet node is likely to stay so. It is then worth copying that data
+	// in order to free the dead data around it.
 	quietRate = 128 << 10
 	// reclaimLogInterval is the time between two warnings about a step that keeps failing.
 	reclaimLogInterval = time.Minute
@@ -22,8 +23,9 @@ const (
 	maxRelocatedBytes, relocationTimeout = 64 << 20, 5 * time.Second
 )
 
-// reclaimer frees the disk space of dead data. It depends only on what is dead, so it works without
-// further writes, with any number of replicas, and after a failure. See docs/design/storage.md.
+// reclaimer frees the disk space of dead data, which is data that is stored but not needed any
+// more. Its decisions depend only on the amount of dead data, so it works without further writes,
+// with any number of replicas, and after a failure. See docs/design/storage.md.
 type reclaimer struct {
 	*Storage
 	log   *slog.Logger
@@ -98,8 +100,9 @@ func (r *reclaimer) freeTables(ctx context.Context, isQuiet bool) (hasMore bool,
 	return hasMore, err
 }
 
-// relocate copies the pending messages that keep settled ones on disk. Its copies take space before
-// they free any, so it leaves half of the reserve to acknowledgements and deletions.
+// relocate copies old pending queue messages to the end of the log, so that the settled messages
+// around them can be discarded. The copies take space before they free any, so relocate leaves half
+// of the disk reserve to acknowledgements and deletions.
 func (r *reclaimer) relocate(ctx context.Context, _ bool) (hasMore bool, err error) {
 	free := r.WAL.FreeBytes()
 	budget := queues.RelocationBudget{Bytes: min(max(0, free-r.minFree/2)/2, maxRelocatedBytes), LowBytes: r.minFree / 8}

@@ -18,7 +18,8 @@ import (
 var (
 	// fileKeys are the parameters that name a file.
 	fileKeys = []string{"sslcert", "sslkey", "sslrootcert"}
-	// serverKeys are the parameters that are passed to the server. Use options for others.
+	// serverKeys are the parameters that are passed to the server. Other server settings can be set
+	// through the URL parameter "options".
 	serverKeys = []string{"application_name", "options", "search_path", "timezone", "statement_timeout", "lock_timeout", "synchronous_commit"}
 	// defaults has a value for each parameter that the driver would take from its environment.
 	defaults = map[string]string{
@@ -69,7 +70,7 @@ func Parse(text string) (*pgconn.Config, error) {
 	complete(u, query)
 	query.Set("passfile", "")
 	u.RawQuery = strings.ReplaceAll(query.Encode(), "+", "%20")
-	// The driver enforces the list, in case it splits the URL differently.
+	// Pass allowedKeys to the driver too, in case it parses the URL differently from split.
 	_, rest, _ := strings.Cut(u.String(), ":")
 	c, err := pgconn.ParseConfigWithOptions("postgres://"+strings.TrimPrefix(rest, "//"), pgconn.ParseConfigOptions{ConnStringAllowedKeys: append(slices.Clip(allowedKeys), "passfile")})
 	if file, ok := errors.AsType[*fs.PathError](err); ok {

@@ -14,7 +14,7 @@ import (
 	"sync/atomic"
 )
 
-// Hidden replaces a secret that has no reference.
+// Hidden is shown in place of a secret, unless a reference such as ${env:NAME} can be shown.
 const Hidden = "<hidden>"
 
 var known struct {
@@ -51,7 +51,7 @@ func Register(source, value string) {
 		}
 	}
 	var pairs []string
-	// A secret can begin with another one.
+	// Replace the longest secrets first, because one secret can be a prefix of another.
 	for _, form := range slices.SortedFunc(maps.Keys(shown), func(a, b string) int { return cmp.Or(len(b)-len(a), cmp.Compare(a, b)) }) {
 		pairs = append(pairs, form, shown[form])
 	}

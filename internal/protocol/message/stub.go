@@ -8,8 +8,9 @@ import (
 	"sync/atomic"
 )
 
-// A stub stands in for messages whose properties and payload are on disk. It is a kept message
-// without those two, which similar messages share. A Residue holds what else tells them apart.
+// A stub stands in for messages whose properties and payload are on disk. It is a kept Message
+// without properties or payload. Similar messages share one stub, and each has its own Residue for
+// the values in which it differs from the stub.
 
 // Residue is what remains in memory of one message, in addition to its stub.
 type Residue struct {
@@ -25,8 +26,8 @@ var (
 	stubSeed    = maphash.MakeSeed()
 )
 
-// Stub returns a reference to a stub for m, and the rest of m. earlier is a stub that is used if it
-// fits, or nil. Stub is safe for concurrent use.
+// Stub returns a reference to a stub for m, and the Residue of m. earlier is an existing stub to
+// reuse if it can stand in for m, or nil. Stub is safe for concurrent use.
 func (m *Message) Stub(earlier *Message) (*Message, Residue) {
 	stub := earlier
 	if stub == nil || !stub.IsStubFor(m) {

@@ -14,7 +14,8 @@ type Claim struct {
 // Journal.
 func WonClaim() *Claim { return &Claim{isWon: true} }
 
-// ownsLeased reports whether the message belongs to the session, although its lease goes on.
+// ownsLeased reports whether the session has won the claim for the slot's message, and still holds
+// the backlog's lease on it.
 func (sl *inflightSlot) ownsLeased() bool {
 	return sl.token != 0 && sl.more != nil && sl.more.Claim != nil && sl.more.Claim.isWon
 }
@@ -33,7 +34,8 @@ func (sl *inflightSlot) awaitsClaim() bool {
 }
 
 // UnsentMessage returns the message of an unresolved claim if it has certainly not been sent, and
-// otherwise nil. That is unknown after a Restore.
+// otherwise nil. It returns nil for a restored message, which the session's previous owner may have
+// sent.
 func (s *Session) UnsentMessage(id uint16, number uint64) *message.Message {
 	if claim, lease := s.UnresolvedClaim(id, number); claim == nil || lease.Token == 0 {
 		return nil
@@ -43,8 +45,8 @@ func (s *Session) UnsentMessage(id uint16, number uint64) *message.Message {
 
 // ResolveClaim makes a message the session's own, or removes it because another session has it. It
 // returns the message's lease if that has ended. For a connected client, the lease lasts until the
-// message is acknowledged, so that its key does not move. The caller must then call Release or
-// Next.
+// message is acknowledged, so that a hash strategy does not assign the message's key to another
+// member before then. The caller must then call Release or Next.
 func (s *Session) ResolveClaim(id uint16, number uint64, isWon bool) SettledDelivery {
 	claim, lease := s.UnresolvedClaim(id, number)
 	switch sl := s.out.at(id); {

@@ -160,8 +160,8 @@ func (s *Session) setOfflineDeadlines(now int64) {
 }
 
 // ExtendExpiry gives a persistent MQTT 3.1.1 session the expiry interval of l, if that is longer.
-// Such a client has neither requested nor been told an interval. A timer that was set for the
-// earlier deadline finds the session unexpired.
+// The interval can be changed because an MQTT 3.1.1 client neither requests one nor is told one. A
+// timer that was set for the earlier deadline finds the session unexpired.
 func (s *Session) ExtendExpiry(l *Limits) {
 	expiry := l.mqtt3Expiry()
 	if s.version == mqtt.V5 || !s.Persistent() || expiry <= s.rare.expiry {

@@ -14,7 +14,7 @@ type outboundMessage struct {
 	// deferred marks a queued message that is not sent before Session.Resume.
 	deferred bool
 
-	// residue is zero unless the message is paged out, and m is a stub.
+	// residue is zero unless the message is paged out. In that case m is a stub.
 	residue message.Residue
 }
 

@@ -92,7 +92,7 @@ func (s *Session) LastRetained() MessageRef {
 }
 
 // AwaitsRetainedAck reports whether the client has yet to acknowledge a retained message for a new
-// subscription, or the message last.
+// subscription, or the message that the parameter last identifies.
 func (s *Session) AwaitsRetainedAck(last MessageRef) bool {
 	o := s.out
 	if o == nil {

@@ -80,11 +80,11 @@ func (s *Session) retransmit(now int64) (Delivery, *message.Message, bool) {
 	return d, sl.m, true
 }
 
-// DropUnauthorized drops the messages for which the given function returns false. It may be passed
-// a stub. It examines the queued messages, and the QoS 1 messages that were in flight on an earlier
-// connection and have not been retransmitted. A QoS 2 exchange that has begun must be completed
-// (4.3.3). Each drop is reported with the reason drop.NotAuthorized. DropUnauthorized returns the
-// number of drops.
+// DropUnauthorized drops the messages for which the given function returns false. The function may
+// receive a stub without properties or payload. DropUnauthorized examines the queued messages, and
+// the QoS 1 messages that were in flight on an earlier connection and have not been retransmitted.
+// A QoS 2 exchange that has begun must be completed (4.3.3). Each drop is reported with the reason
+// drop.NotAuthorized. DropUnauthorized returns the number of drops.
 func (s *Session) DropUnauthorized(may func(*message.Message) bool) int {
 	return s.dropUnsent(drop.NotAuthorized, may)
 }

@@ -21,7 +21,8 @@ type Outcome struct {
 	// Oldest reports that the acknowledged message was the client's oldest leased message. The
 	// client is then assumed to start processing its next message now.
 	Oldest bool
-	// IsUnstored is for the caller, to report that the journal has rejected a Held message.
+	// IsUnstored is never set by the session. The caller sets it to tell the message's source that
+	// the journal has rejected a Held message.
 	IsUnstored bool
 }
 

@@ -141,7 +141,8 @@ func (s *Session) Subscribe(sub *Subscription) (code mqtt.ReasonCode, old *Subsc
 	link := s.find(sub.Filter)
 	if link != nil {
 		old = *link
-		sub.IsCounted = old.IsCounted // it is not one of the client's options
+		// IsCounted is broker state, so a repeated SUBSCRIBE must not reset it.
+		sub.IsCounted = old.IsCounted
 		old.SubOptions = sub.SubOptions
 		s.detectBridge(sub)
 		return mqtt.ReasonCode(sub.QoS), old, nil

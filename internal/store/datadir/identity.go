@@ -102,7 +102,7 @@ func (d *Dir) DeleteLog() error {
 		return err
 	}
 	err := d.Remove(LogEnd)        // also syncs the rename
-	names, _ := d.fs.List(deleted) // an interrupted call may have removed it
+	names, _ := d.fs.List(deleted) // fails if the directory does not exist
 	for _, name := range names {
 		err = errors.Join(err, d.fs.Remove(path.Join(deleted, name)))
 	}

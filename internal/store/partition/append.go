@@ -53,7 +53,9 @@ func validateBatch(b []byte, info decodedBatchHeader) (origins []batchDedupOrigi
 	}
 	if info.flags&batchOrigins != 0 {
 		origins, ok = decodeOrigins(b, info.count)
-		// The outcome of a returned message can have an offset that no origin may record.
+		// A batch of returned messages must not have origins. The outcome of such a message can
+		// carry the offset of its claim (see Batch.AddReturned), which must not be recorded for an
+		// origin.
 		return origins, ok && info.flags&batchReturn == 0
 	}
 	return nil, true

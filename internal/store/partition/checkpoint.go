@@ -149,7 +149,8 @@ func (m *Machine) firstReadable() uint64 {
 	return m.start
 }
 
-// maxRetainedBytes returns the size of all stored messages from which checkpoints retain no more.
+// maxRetainedBytes returns the limit on the total size of all messages, including the settled ones
+// that checkpoints retain. Above it, checkpoints do not keep settled messages from being dropped.
 func (m *Machine) maxRetainedBytes() uint64 {
 	return uint64(cmp.Or(m.settings.MaxBytes, maxRetiredBytes))
 }

@@ -6,8 +6,9 @@ import (
 	"github.com/millrace-mq/millrace/internal/platform/wire"
 )
 
-// A message can be offered to a second member after a failure. If it must reach only one, each
-// member claims it before its client receives it, and the log decides between them.
+// A message can be offered to a second member after a failure. If it must reach only one member,
+// each member proposes a claim before its client receives the message. The first claim in the log
+// wins. Claims are stored as IDs in the deduplication window.
 
 // maxClaimIDs limits the deduplication IDs that record claims. Each claim has two or three.
 const maxClaimIDs = 1 << 17
@@ -32,7 +33,8 @@ func claimID(offset, claimant uint64) (id DedupID) {
 	return id
 }
 
-// These IDs record that a claimant has given its message back, or can no longer do so.
+// returnID records that a claimant has given its message back. finalID records that its claim is
+// final, so that it cannot give the message back.
 func returnID(offset, claimant uint64) DedupID { return claimID(offset, ^claimant) }
 func finalID(offset, claimant uint64) DedupID  { return claimID(^offset, claimant) }
 
@@ -48,11 +50,13 @@ func (b *Batch) AddReturned(m *Message, offset, claimant uint64) error {
 	return err
 }
 
-// isKept reports whether the message with a returnID must stay with its claimant.
+// isKept reports whether a returned message must stay with its claimant, because the claim is final
+// or forgotten. id is the message's returnID, and offset is that of the claim.
 func (m *Machine) isKept(id DedupID) (offset uint64, isKept bool) {
 	offset, claimant := ^binary.LittleEndian.Uint64(id[:]), ^binary.LittleEndian.Uint64(id[8:])
 	_, isOwn := m.dedup.find(claimID(offset, claimant))
-	_, isFinal := m.dedup.find(finalID(offset, claimant)) // is forgotten after the claim
+	// The finalID is never older than the claimID, so it is remembered at least as long.
+	_, isFinal := m.dedup.find(finalID(offset, claimant))
 	return offset, !isOwn || isFinal
 }
 
@@ -83,7 +87,8 @@ func (m *Machine) claim(d wire.Decoder, isFinal bool) CommandResult {
 		return CommandResult{}
 	}
 	if offset >= m.end || len(m.groups) == 0 || m.groups[0].contains(offset) {
-		return CommandResult{Value: 1} // it was dropped meanwhile, or the claim is forgotten
+		// No claim is recorded: the message was dropped meanwhile, or its claim has been forgotten.
+		return CommandResult{Value: 1}
 	}
 	m.tick(now)
 	m.addClaimID(claimID(offset, 0), offset)

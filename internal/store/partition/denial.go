@@ -67,7 +67,8 @@ func (d *Dispatcher) serveDenied(c *groupDispatchState, it pendingDelivery, time
 	default:
 		delete(c.denied.by, it.offset)
 		list := c.denied.unwanted
-		if len(list) == cap(list) { // some may have been purged, or dropped by retention
+		// Before the list grows, remove the messages that were purged or dropped by retention.
+		if len(list) == cap(list) {
 			list = slices.DeleteFunc(list, func(old pendingDelivery) bool { return c.contains(old.offset) })
 			list = slices.Grow(list, len(list))
 		}
@@ -93,8 +94,9 @@ func (s *groupDispatchState) forgetDenials() {
 	s.denied = deniedMessages{}
 }
 
-// HasUnwanted reports whether there are messages that no connected member may receive, and the
-// number of those members equals subscribers.
+// HasUnwanted reports whether the group has messages that no connected member may receive. It
+// returns false unless the number of connected members equals subscribers, because a subscriber
+// that is not connected might be allowed to receive them.
 func (d *Dispatcher) HasUnwanted(group string, subscribers int) bool {
 	c := d.findGroup(group)
 	return c != nil && len(c.denied.unwanted) > 0 && len(c.keyOwners()) == subscribers

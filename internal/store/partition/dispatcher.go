@@ -101,7 +101,7 @@ type FailedDelivery struct {
 	Cause string
 }
 
-// letterDetails is what a lease lacks for its DeadLetter.
+// letterDetails holds the fields of a DeadLetter that are not stored in its lease.
 type letterDetails struct {
 	detail string
 	last   FailedDelivery

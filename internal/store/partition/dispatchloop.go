@@ -95,7 +95,9 @@ func (d *Dispatcher) serveNext(c *groupDispatchState, it pendingDelivery, fresh 
 		d.serveDenied(c, it, time, now)
 		return nil
 	case c.keys == nil || msg.Key == 0:
-		c.consumeNext(fresh) // first, because a denied message becomes available again
+		// Consume the message before the offer, because a denial makes it available again during
+		// the offer.
+		c.consumeNext(fresh)
 		if !d.offer(c, c.pick(d.m.settings.Dispatch, it.offset), it, time, now, 0) {
 			c.restoreNext(it, fresh)
 		}
@@ -127,12 +129,14 @@ func (d *Dispatcher) serveKey(c *groupDispatchState, it pendingDelivery, fresh b
 	if s := k.at(n); s.first == 0 && k.mayLease(s) && m.openIndex >= 0 && d.offer(c, m, it, time, now, n) {
 		return
 	}
-	if k.isPipelined { // it may have waited for a member that may receive it
+	// A denied message may have waited for another member, and be older than the parked ones.
+	if k.isPipelined {
 		k.parkInOrder(n, it)
 	} else {
 		k.park(n, it)
 	}
-	// A key that is stuck for long must not collect the messages that the queue has dropped since.
+	// Unpark the oldest messages if the queue has dropped them meanwhile. Otherwise the list of a
+	// key that is stuck for a long time would grow without limit.
 	for s := k.at(n); s.mode != keyWaiting && s.first != s.last && c.contains(k.head(n).offset); {
 		k.unpark(n)
 	}
@@ -210,7 +214,9 @@ func (d *Dispatcher) offer(c *groupDispatchState, m *GroupMember, it pendingDeli
 	switch {
 	case !c.isDisplaced(it.offset, &l.Message):
 		verdict = d.sink.Deliver(l)
-	case d.m.settings.Retention == RetainLog: // a seek can still reach the message
+	case d.m.settings.Retention == RetainLog:
+		// The group's new filter excludes the message. A log needs no dead letter for it, because a
+		// seek can still reach the message.
 		verdict = Excluded
 	default:
 		why = FilterChanged

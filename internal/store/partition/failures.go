@@ -130,8 +130,9 @@ func (d *Dispatcher) appendProposalHead(dst []byte, now int64, sections int) []b
 	return binary.AppendUvarint(binary.AppendUvarint(dst, uint64(now)), uint64(sections))
 }
 
-// resumeFailure continues the failure f from an earlier leader instead of offering its message to
-// member m. The backoff has not ended yet, or no attempt is left.
+// resumeFailure handles a message whose delivery failed under an earlier leader, instead of
+// offering it to member m. It dead-letters the message if f was the last allowed attempt. Otherwise
+// the message waits for the rest of its backoff.
 func (d *Dispatcher) resumeFailure(c *groupDispatchState, m *GroupMember, it pendingDelivery, key uint32, f failure) {
 	n := d.leases.allocate()
 	d.beginLease(c, m, n, it, key)

@@ -124,8 +124,9 @@ func (k *keyOrderedDispatch) park(n uint32, it pendingDelivery) {
 	s.last = p
 }
 
-// parkInOrder returns a message to key number n, ahead of the parked messages with higher offsets.
-// Under KeyOrdered, it was the first one and stays so, even if a delayed message is now behind it.
+// parkInOrder puts a message back on the list of key number n, ahead of the parked messages with
+// higher offsets. Under KeyOrdered, the message always goes to the front, where it came from, even
+// if a delayed message with a lower offset has been parked since.
 func (k *keyOrderedDispatch) parkInOrder(n uint32, it pendingDelivery) {
 	s := k.at(n)
 	if k.isPipelined && s.last != 0 && k.parked.nodes[s.last-1].offset < it.offset {

@@ -448,7 +448,9 @@ func (m *Machine) seek(d *wire.Decoder) CommandResult {
 		m.losses[LostToSeek] += floor - g.floor - g.count(g.floor, floor)
 	}
 	m.unregisterGroup(g)
-	if g.filterSince <= g.floor { // a snapshot would not have kept it
+	// A snapshot omits a filterSince that the floor has reached. Clear it before the floor can move
+	// back, so that all replicas agree, whether or not they have restored a snapshot.
+	if g.filterSince <= g.floor {
 		g.filterSince = 0
 	}
 	g.settledOffsets = settledOffsets{floor: floor}

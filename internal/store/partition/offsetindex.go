@@ -28,7 +28,8 @@ func (r *offsetRun) position(offset uint64) LogPosition {
 	return LogPosition{r.index, int(r.command), int(r.pos + uint32(offset-r.first)), r.time}
 }
 
-// isBefore reports whether the run's messages begin in the log before those of prev end.
+// isBefore reports whether r's first message is stored in the log before the end of prev's
+// messages, as can happen after a relocation.
 func (r *offsetRun) isBefore(prev *offsetRun) bool {
 	if r.index != prev.index {
 		return r.index < prev.index

@@ -194,6 +194,6 @@ func (m *Machine) forget(s offsetRange) {
 	m.bytes, m.pending.settledBytes = m.bytes-bytes, m.pending.settledBytes-bytes
 	m.removed.set(s, &m.pool)
 	for _, g := range m.groups {
-		g.set(s, &m.pool) // for stream cursors
+		g.set(s, &m.pool) // only stream cursors may not have settled the range yet
 	}
 }

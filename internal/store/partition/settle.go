@@ -228,7 +228,9 @@ func (d *Dispatcher) makeDeadLetter(c *groupDispatchState, n uint32, why DeadLet
 		return
 	}
 	s := d.leases.at(n)
-	if why == MaxDeliveries || why == Rejected { // the dead-letter queue may have no room for long
+	// Replicate the failure, because the dead-letter queue may stay full for a long time, and a new
+	// leader must not restart the delivery count.
+	if why == MaxDeliveries || why == Rejected {
 		c.recordFailure(s.pendingDelivery, 0)
 	}
 	m := s.member

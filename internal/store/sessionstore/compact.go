@@ -11,10 +11,11 @@ import (
 
 // Freeing the space of dead records.
 //
-// Pebble compacts when new tables pile up. A deletion is small, however much it deletes, so that
-// may never happen. The store therefore counts the removals of each shard. When they may have
-// killed a good part of the shard, it reads the shard to measure what is live, and compacts if the
-// rest outweighs that. See docs/design/storage.md.
+// A record is dead once it has been deleted or replaced. Pebble frees its space only in a
+// compaction, and compacts only when new tables pile up. A deletion adds little to the tables,
+// however much it deletes, so that may never happen. The store therefore counts the removals of
+// each shard. When a large part of the shard may be dead, the store reads the shard to measure its
+// live records, and compacts it if enough is dead. See docs/design/storage.md.
 
 const (
 	// A shard is measured once it has had one removal for this many records.
@@ -102,8 +103,8 @@ func (u *shardUsage) update(f func()) {
 }
 
 // estimate returns the live bytes, assuming that the records removed since the last measurement had
-// the average size. isCautious ignores the removals before the first measurement even if the shard
-// has no tables.
+// the average size. Before the first measurement, it ignores removals if the shard has tables or
+// isCautious is true.
 func (u *shardUsage) estimate(isCautious bool) (sessions, retained int64) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
@@ -115,7 +116,8 @@ func (u *shardUsage) estimate(isCautious bool) (sessions, retained int64) {
 	return int64(float64(sessions) * left), int64(float64(retained) * left)
 }
 
-// findDead returns how many bytes of the shard's tables are known to be dead, and the others.
+// findDead divides the size of the shard's tables into the bytes that are known to be dead, and the
+// bytes that may be live.
 func (u *shardUsage) findDead() (dead, live int64) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
@@ -141,7 +143,7 @@ func (s *Store) Usage() TableUsage {
 		sessions, retained := m.usage.estimate(false)
 		u.Sessions, u.Retained = u.Sessions+sessions, u.Retained+retained
 	}
-	// Tables are compressed.
+	// The estimates are sizes before compression. Scale them down if they exceed the actual size.
 	if live, limit := u.Sessions+u.Retained, u.Files+s.unflushed.Load(); live > limit {
 		u.Sessions = int64(float64(u.Sessions) * float64(limit) / float64(live))
 		u.Retained = min(u.Retained, limit-u.Sessions)
@@ -188,7 +190,8 @@ func (s *Store) Reclaim(ctx context.Context, isQuiet, isFull bool) (hasMore bool
 }
 
 func (s *Store) reclaim(ctx context.Context, isQuiet, isFull bool) (hasMore bool, err error) {
-	// The logs keep all commands that are not in tables.
+	// The Raft logs must keep every command that is not in a table yet, so a flush lets them
+	// shrink.
 	if n := s.unflushed.Load(); n >= 2*s.flushThreshold || isFull && n >= s.flushThreshold/fullFlushDivisor || isQuiet && n > 0 && s.hadBurst.Load() {
 		if err := s.Sync(); err != nil {
 			return false, err
@@ -248,7 +251,8 @@ func (s *Store) listUnmeasured(isQuiet, isFull bool) (due []int, hasMore bool) {
 	now, cost := time.Now(), int64(0)
 	// A measurement syncs the log, which small tables do not justify.
 	isWorthwhile := s.fileBytes.Load() >= s.flushThreshold/16
-	// Sessions that are loading pin the tables.
+	// A compaction frees nothing while sessions are loading, because their views keep the old
+	// tables on disk.
 	isConvenient := isQuiet && !now.Before(r.resumeAt) && len(s.views.list()) == 0
 	for _, m := range s.machines {
 		var last measurement
@@ -257,7 +261,9 @@ func (s *Store) listUnmeasured(isQuiet, isFull bool) (due []int, hasMore bool) {
 		m.usage.update(func() { last, since, tableBytes = m.usage.last, m.usage.since, m.usage.tableBytes })
 		isNew := last.at.IsZero() && tableBytes > 0
 		mayHaveShrunk := isNew || isWorthwhile && recordsPerRemoval*since.storedRemovals >= max(1, last.records+since.added)
-		if m.shard == blobShard { // its records die when other shards are written
+		// A blob becomes dead when the last reference to it is removed from another shard, so the
+		// blob shard's own removals are not a sufficient signal.
+		if m.shard == blobShard {
 			since.storedRemovals += min(tableBytes, int64(len(due)+s.blobs.countUnreferenced()))
 			mayHaveShrunk = isNew || since.storedRemovals > 0
 		}
@@ -311,7 +317,9 @@ func (s *Store) measure(shard int) error {
 		return fmt.Errorf("session store: failed to measure shard %d: %w", shard, err)
 	}
 	u.update(func() {
-		if u.last.at.IsZero() { // the size of the old tables before compression is unknown
+		// The uncompressed size of the tables from before the first measurement is unknown, so use
+		// a lower bound.
+		if u.last.at.IsZero() {
 			u.written = max(u.written, u.tableBytes, m.sessionBytes+m.retainedBytes)
 		}
 		u.last = m
@@ -330,8 +338,9 @@ func (s *Store) writeForMeasurement(shard int) error {
 	return s.WriteShard(shard)
 }
 
-// listWasteful returns the shards to compact. Unless the disk is full, there are none until half of
-// the tables is dead, so compactions write no more than they free.
+// listWasteful returns the shards to compact. Unless the disk is full, it returns none until their
+// dead bytes reach three quarters of all live bytes, so that compactions write little more than
+// they free.
 func (s *Store) listWasteful(isFull bool) (shards []int) {
 	var allDead, allLive int64
 	divisor := int64(2)

@@ -70,7 +70,9 @@ func (s *Store) Room() int64 {
 		return math.MaxInt64
 	}
 	used := s.buffered.Load()
-	if s.writeFailure.lastErr[flushes].Load() != nil { // WriteShard also empties the buffer
+	// While flushes fail, count all commands that are not in tables. The size of the buffer is too
+	// low then, because WriteShard empties the buffer without a flush.
+	if s.writeFailure.lastErr[flushes].Load() != nil {
 		used = max(used, s.unflushed.Load())
 	}
 	return congestedFactor*s.flushThreshold - used
@@ -145,7 +147,8 @@ func (s *Store) Sync() error {
 	}
 	s.write.lock()
 	for i, index := range w.written {
-		s.flushed[i].Store(min(index, s.machines[i].written)) // the latter is lower after Discard
+		// Discard may have lowered the machine's written index during the flush.
+		s.flushed[i].Store(min(index, s.machines[i].written))
 	}
 	s.write.unlock()
 	s.flushes.Add(1)
@@ -174,7 +177,8 @@ func (s *Store) collectUnreferenced() {
 func (s *Store) awaitCompaction() {
 	const maxSublevels = 48
 	for s.Err() == nil && !s.writeFailure.isStopped() && !s.writeFailure.isFailing() {
-		// Pebble sees no need to compact many sublevels of tables that hardly overlap.
+		// Do not wait unless a compaction is running. Pebble may never start one if the tables of
+		// the sublevels hardly overlap.
 		if m := s.db.Metrics(); m.Levels[0].Sublevels < maxSublevels || m.Compact.NumInProgress == 0 {
 			return
 		}

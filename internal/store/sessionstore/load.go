@@ -106,8 +106,9 @@ func decodeOwnedMessage(record []byte) (*message.Message, error) {
 	return kept, nil
 }
 
-// findSharedMessage returns a message that several sessions refer to. Its reference is never
-// released, so that the garbage collector frees it.
+// findSharedMessage returns a message that several sessions refer to. The loader holds it only
+// through a weak pointer and never releases its own reference, so the garbage collector frees the
+// message once no session uses it.
 func (l *loader) findSharedMessage(number uint64) (m *message.Message, err error) {
 	m = l.messages[number].Value()
 	if m != nil {
@@ -216,7 +217,8 @@ func (l *loader) loadItem(number uint64, value []byte) error {
 	if err := l.decodeItem(number, value, &o); err != nil {
 		return err
 	}
-	// The visitor needs the properties of a replayed message, and the payload of a claimed one.
+	// Beyond maxLoadedBytes, keep only a description of the message. There are two exceptions: the
+	// visitor needs the properties of a retained message, and the payload of a claimed message.
 	if m := o.Message; l.bytes >= maxLoadedBytes && !o.Retain && (o.More == nil || o.More.Claim == nil) {
 		stub, residue := m.Stub(nil)
 		o.Message = residue.Describe(stub)

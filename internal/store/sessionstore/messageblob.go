@@ -300,7 +300,8 @@ type loadedMessageBlobs struct {
 	interned map[uint32]weak.Pointer[message.Message] // by the checksum of their records
 }
 
-// forgetEvery is the growth of a map in loadedMessageBlobs after which it is cleaned.
+// forgetEvery is the number of entries by which a map in loadedMessageBlobs grows before the
+// entries of garbage-collected messages are removed.
 const forgetEvery = 1024
 
 // loadBlob returns the message stored in a blob. The caller must release it.
@@ -311,7 +312,8 @@ func (ss *ShardSet) loadBlob(number uint64) (*message.Message, error) {
 	if m := l.messages[number].Value(); m != nil {
 		return m.Keep(), nil
 	}
-	// A shard's reference can reach Pebble before the blob's last chunk does.
+	// Write the buffered blobs first. A shard's reference to a blob can reach Pebble before the
+	// blob's last chunk does.
 	if err := ss.store.WriteShard(blobShard); err != nil {
 		return nil, err
 	}

@@ -67,7 +67,9 @@ func (s *Shard) noteRejection() {
 	if s.mu.open.empty() {
 		last--
 	}
-	s.rejectedUntil.Store(last) // first, because ReadMessages loads it last
+	// Store rejectedUntil first. ReadMessages loads the two fields in the opposite order, so it
+	// never combines a new rejectedBelow with an old rejectedUntil.
+	s.rejectedUntil.Store(last)
 	s.rejectedBelow.Store(s.mu.next)
 }
 

@@ -60,8 +60,9 @@ const maxSealSize = 512 << 10
 // state appends a command to it, registers the CommitWaiters passed as w, and returns the
 // proposal's generation (its sequence number in the shard).
 type Shard struct {
-	// The messages with a number below rejectedBelow are in the generations up to rejectedUntil,
-	// one of which the log has rejected.
+	// rejectedBelow and rejectedUntil are updated when the log rejects a proposal. Once generation
+	// rejectedUntil has completed, a message with a number below rejectedBelow that is not stored
+	// will never be stored.
 	rejectedBelow, rejectedUntil atomic.Uint64
 
 	// Term is the Raft term in which this node leads the shard. It is used to detect stale outbox

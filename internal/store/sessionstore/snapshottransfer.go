@@ -230,7 +230,9 @@ func (i *snapshotImport) set(key, value []byte) error {
 		}
 	}
 	return i.write(len(key)+len(value), func() error {
-		if replaces { // Machine.removeOnce must find only one value
+		// Delete the old value explicitly. Machine.removeOnce uses SingleDelete, which is correct
+		// only for a key that was set once.
+		if replaces {
 			if err := i.table.DeleteRange(key, append(key[:len(key):len(key)], 0)); err != nil {
 				return err
 			}

@@ -159,9 +159,11 @@ func (o *StoreOptions) pebbleOptions() *pebble.Options {
 		// Tables are rarely read except at startup, so level 0 may grow to eight times the flush
 		// threshold before it is compacted. Store.awaitCompaction replaces the write stall.
 		L0CompactionThreshold: 16, L0StopWritesThreshold: math.MaxInt32,
-		// Tables that do not overlap also end up in one compaction, which must fit in the reserve.
+		// Also limit the number of level 0 tables. Even tables that do not overlap end up in one
+		// compaction, which must fit in the disk's reserve.
 		L0CompactionFileThreshold: int(max(16, o.FlushThreshold/(64<<10))),
-		// Sync waits for its own flush. A write stall would also block the reads of other shards.
+		// Set the limit high enough to avoid Pebble's write stall, which would also block the reads
+		// of other shards. Store.Sync slows writers down instead, by waiting for its own flush.
 		MemTableStopWritesThreshold: int(4 + 2*maxBufferFactor*o.FlushThreshold/memTable),
 	}
 }

@@ -112,10 +112,11 @@ func (t *tableWriteFailure) backOff(err error) {
 		t.log.Error("session store failed to write to disk, retrying", "error", err.Error(), "failures", t.errors.Load())
 	}
 	if !DiskFull(err) {
-		t.awaitRetry(kind) // the next attempt may fail before it creates a table
+		// Pause here, because the next attempt may fail before it reaches the pause in awaitTurn.
+		t.awaitRetry(kind)
 	} else if err := t.onFull(); err != nil {
-		// The next attempt waits when it creates a table. Pebble's lock is then free, so the tables
-		// of the failed attempt can be deleted.
+		// On a full disk, backOff does not pause. The next attempt pauses in awaitTurn instead,
+		// where Pebble's lock is free, so that the tables of the failed attempt can be deleted.
 		t.log.Error("session store failed to free disk space", "error", err.Error())
 	}
 }

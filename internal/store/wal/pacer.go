@@ -37,12 +37,13 @@ const (
 	minPacedPublishers = 12
 	// maxPacedBytes is the size above which a batch is efficient without a delay.
 	maxPacedBytes = 32 << 10
-	// A node of the smallest cluster sees a third of the publishers, and the bytes of all.
+	// clusterFactor adapts the two limits above to a cluster. A node of a three-node cluster sees
+	// only a third of the publishers, but stores the bytes of all of them.
 	clusterFactor = 3
-	// A worthwhile delay adds one to the credit, and another delay subtracts two. At minCredit,
-	// pacing stops for pacingPause, and the credit returns to 0. Publishers that wait for their
-	// acknowledgements thus lose less than 1% of their throughput, and a short burst or stall in
-	// steady traffic does not stop the pacing.
+	// The credit measures whether pacing pays off. A worthwhile delay adds one to it, and any other
+	// delay subtracts two. At minCredit, pacing stops for pacingPause, and the credit returns to 0.
+	// Publishers that wait for their acknowledgements thus lose less than 1% of their throughput,
+	// and a short burst or stall in steady traffic does not stop the pacing.
 	minCredit, maxCredit = -6, 30
 	pacingPause          = 2 * time.Second
 	// At maxCredit, only one delay in steadyCheckPeriod is examined in halves.

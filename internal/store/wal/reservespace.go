@@ -75,8 +75,9 @@ func (l *Log) MaxEssentialBytes() int64 {
 	return l.maxEssentialBytes()
 }
 
-// maxEssentialBytes implements MaxEssentialBytes. l.mu must be held. The free space includes the
-// spare segments, which a large record cannot use, and its own segment is larger than the record.
+// maxEssentialBytes implements MaxEssentialBytes. l.mu must be held. It subtracts the free segments
+// from the free space, because a large record cannot use them. It subtracts one more segment,
+// because a large record's own segment is larger than the record by that much.
 func (l *Log) maxEssentialBytes() int64 {
 	return max(l.mu.size/4, l.free.Load()-int64(len(l.mu.free)+1)*l.mu.size)
 }

@@ -42,7 +42,8 @@ const (
 func (l *Log) initSegmentSize(writes int64) {
 	l.mu.size = l.opt.FirstSegment
 	for _, s := range slices.Concat(l.mu.hot, l.mu.cold) {
-		// Any other size belongs to a segment for a large record.
+		// Consider only regular sizes: BusySegment, or FirstSegment times a power of two. A segment
+		// of any other size was created for a large record.
 		if n := s.size / l.opt.FirstSegment; s.size == l.opt.BusySegment || s.size%l.opt.FirstSegment == 0 && n&(n-1) == 0 {
 			l.mu.size = max(l.mu.size, s.size)
 		}

@@ -1,7 +1,8 @@
 package wal
 
-// Under load, the reclaimer tolerates as much dead data as live data, because much of the live data
-// will die before a copy has paid off. FreeDead applies tighter limits when that no longer holds.
+// Under load, the reclaimer tolerates as much dead (discarded) data as live data. Copying the live
+// data out of a segment would rarely pay off then, because much of it is discarded soon afterwards.
+// FreeDead applies tighter limits when the log is quiet or the disk is full.
 
 // LogUsage is the disk space of a log, in bytes.
 type LogUsage struct {
@@ -21,8 +22,8 @@ func (l *Log) Usage() (u LogUsage) {
 }
 
 const (
-	// A segment is worth copying if more than one of this many parts of it is dead: on a quiet log,
-	// and on a full disk.
+	// A segment is worth copying if its dead data exceeds its size divided by quietDeadDivisor, or
+	// by fullDeadDivisor on a full disk.
 	quietDeadDivisor, fullDeadDivisor = 4, 16
 	// minDeadBytes is the amount of dead data that justifies a sync or a copy, unless the disk is
 	// full.
@@ -67,8 +68,8 @@ func (l *Log) isAwaitingSpace() bool {
 	return l.mu.stuck && len(l.mu.free) == 0
 }
 
-// unwrittenDeadBytes returns the size of the entries below the compaction points that are not on
-// disk yet.
+// unwrittenDeadBytes returns the size of the entries that become dead once the groups' new
+// compaction points are written to disk.
 func (l *Log) unwrittenDeadBytes() (bytes int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -83,8 +84,9 @@ func (l *Log) unwrittenDeadBytes() (bytes int64) {
 }
 
 // findPartlyDead returns the sealed cold segment with the largest share of dead records, or nil if
-// no segment is worth copying. Unwritten space does not count, because the copies would leave as
-// much. live maps each segment to its live bytes.
+// no segment is worth copying. The unwritten space at the end of a segment does not count as dead,
+// because the segment that receives the copies would leave as much unused. live maps each segment
+// to its live bytes.
 func (l *Log) findPartlyDead(cold []*segment, open *segment, live map[*segment]int64) (best *segment) {
 	divisor := int64(quietDeadDivisor)
 	if l.Full() {

@@ -119,7 +119,8 @@ func (c *Conn) SendPair(t *Turn, first, second ArenaSlice) {
 	}
 }
 
-// SendLast is like Send and Close, between which no other goroutine can send. s must not be empty.
+// SendLast is like Send followed by Close, but no other goroutine can send in between. s must not
+// be empty.
 func (c *Conn) SendLast(t *Turn, s ArenaSlice) {
 	c.mu.Lock()
 	attend := false

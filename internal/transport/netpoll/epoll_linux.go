@@ -151,7 +151,9 @@ func (e *epoll) dispatch(l *Loop) {
 			l.acceptAll(int(number &^ listenerEvents))
 		default:
 			switch c := l.poller.table.get(ev.Fd, uint16(ev.Pad)); {
-			case c == nil || c.loop != l: // closed; each loop counts its own generations
+			// The connection has closed. If another loop has reused the descriptor, the generation
+			// can match by chance, because each loop counts its own generations.
+			case c == nil || c.loop != l:
 			case ev.Events&(unix.EPOLLRDHUP|unix.EPOLLHUP) == 0 || l.admitBulkWork():
 				l.countEvent(ev.Fd)
 				l.handleEvents(c, ev.Events)

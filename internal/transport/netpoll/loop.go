@@ -343,7 +343,8 @@ func (l *Loop) closeAfterWriteError(c *Conn, flags uint32) {
 	l.abortBroken(c)
 }
 
-// abortBroken closes a connection that can no longer be written to, after its remaining input.
+// abortBroken reads the remaining input of a connection that can no longer be written to, and then
+// closes the connection.
 func (l *Loop) abortBroken(c *Conn) {
 	if h, ok := c.handler.(LastInputHandler); ok {
 		h.ReadLastInput(&l.turn)
@@ -575,7 +576,8 @@ func (l *Loop) discard(c *Conn) {
 // when a paused connection was reset. Some input may not have been read.
 var ErrBroken = errors.New("netpoll: connection lost while writing")
 
-// LastInputHandler is a Handler that can end a pause when its connection breaks.
+// LastInputHandler is a Handler that reads the remaining input itself after a write has failed. It
+// can first end a pause, during which Conn.ReadNow would read nothing.
 type LastInputHandler interface {
 	// ReadLastInput must call Conn.ReadNow. The connection is closed afterwards.
 	ReadLastInput(t *Turn)

@@ -341,7 +341,9 @@ func (m *muxStream) flush(t *Turn) {
 	m.mux.conn.queue(t, t.End(b))
 	m.window -= int32(n)
 	o.dropSegments()
-	m.sendBacklog(t) // it is empty, but output may be waiting
+	// The backlog is empty here. The call accounts for any waiting output, and frees the output
+	// buffer if there is none.
+	m.sendBacklog(t)
 }
 
 // sendBacklog sends as much of the backlog as the window allows. The caller must hold c.mu.

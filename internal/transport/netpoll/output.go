@@ -375,7 +375,9 @@ func (c *Conn) writeBacklogAndUnlock(t *Turn, err error) {
 
 // drain resumes writing the backlog when the socket becomes writable.
 func (c *Conn) drain(t *Turn) {
-	for range maxRefills { // flagFull stays set while output waits, so another event follows
+	// The limit keeps one connection from occupying the loop. flagFull stays set while output is
+	// waiting, so another event follows for the rest.
+	for range maxRefills {
 		c.mu.Lock()
 		if c.flags.Load()&(flagFull|flagBusy) != flagFull {
 			c.mu.Unlock()

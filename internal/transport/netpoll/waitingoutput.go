@@ -1,11 +1,12 @@
 package netpoll
 
 // On a slow link, a response must not wait behind megabytes of messages. A connection therefore
-// gives its socket only what that can send soon. Once the socket is full, further output waits
-// unframed and unencrypted, so that SendUrgent can still get ahead of it.
+// gives its socket only as much data as the socket can send soon. Once the socket is full, further
+// output waits unframed and unencrypted, so that SendUrgent can still get ahead of it.
 //
-// An urgent send follows at most maxUnsent bytes and one record in the kernel, about one quantum,
-// and the sends that have crossed these limits.
+// An urgent send thus waits only behind the data in the kernel (maxUnsent bytes and one record),
+// about outputQuantum bytes in the backlog, and the rest of the sends that crossed these limits. A
+// record is a run of writes that ends with MSG_EOR; see Conn.endsRecord.
 
 const (
 	// maxUnsent is TCP_NOTSENT_LOWAT: a socket takes no more while it has this many unsent bytes.

@@ -68,8 +68,8 @@ func (b *Broker) checkFairness(s *session, r *receipt) {
 	}
 }
 
-// checkWindow checks that a member that has never acknowledged a message of its group holds few.
-// Any other member may take the rest.
+// checkWindow checks that a member that has never acknowledged a message holds at most
+// initialWindow messages of its group for each SUBSCRIBE, so that other members can take the rest.
 func (b *Broker) checkWindow(s *session, r *receipt) {
 	c, held := s.conn, 1
 	if c.Window > 0 || !c.withholds || c.hasAcknowledged || b.hadFault(c.begin) {
@@ -93,7 +93,8 @@ func (b *Broker) checkTurn(s *session, r *receipt) {
 	if !isSteady || s.conn.Window == 0 || b.HashesGroups || m.answeredAt > since || !m.answered || !s.isSubscribed(r.group(), m) {
 		return
 	}
-	for _, other := range b.sessions { // another member may have had it
+	// Skip the check if another connected member may have held the message meanwhile.
+	for _, other := range b.sessions {
 		if other != s && other.subscriptions[r.group()] != nil && other.subscriptions[r.group()].may(m.begin, never, Subscription.exists) && other.conn.isOpen() {
 			return
 		}

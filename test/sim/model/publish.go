@@ -66,7 +66,8 @@ func (b *Broker) Acknowledge(m *Message, outcome Outcome) {
 	denial := Denial{m.from.Client, "publish", m.Topic}
 	isCertain := !m.wasResent() && !b.hadFault(m.begin)
 	switch {
-	case outcome == Rejected && !isCertain: // a rejection applies to one attempt
+	case outcome == Rejected && !isCertain:
+		// The rejection applies to only one attempt, and another attempt may have been accepted.
 		outcome = Unknown
 	case outcome == Accepted && b.isDenied(denial, m.begin) && isCertain:
 		if !m.conn.V311 {
@@ -78,7 +79,8 @@ func (b *Broker) Acknowledge(m *Message, outcome Outcome) {
 	}
 	b.Answer(m.Operation, outcome)
 	if m.QoS == 2 && m.conn.Expiry > 0 {
-		m.end = never // it can be acknowledged before its destinations have it
+		// A QoS 2 message can be acknowledged before its destinations have it.
+		m.end = never
 	}
 }
 
@@ -183,7 +185,7 @@ func (b *Broker) explain(s *session, m *Message, d Delivery) *receipt {
 		group, _ := splitShared(filter)
 		until := m.end
 		if group != "" {
-			until = never // it can be reassigned to a later member
+			until = never // the message can be reassigned to a member that joins later
 		}
 		for _, sub := range s.subscriptions[filter].values(m.begin, until) {
 			switch {

@@ -47,13 +47,15 @@ type consumerGroup struct {
 	name   string
 	reader *session // nil unless it is a stream cursor
 	joins  []write[Subscription]
-	// skips drop messages for the group, and rewinds repeat them. Deleting it does both.
+	// skips are the operations that drop messages for the group, and rewinds are those that repeat
+	// messages. Deleting the group does both.
 	skips, rewinds, seeks, deletions []*Operation
 	leases                           []*Lease
 	deadLetters                      map[*Message]time.Duration // when the last one was received
 	// busyAt is the last time at which a lease or a backoff may have begun.
 	busyAt time.Duration
-	// earlierBusyAt holds its previous values, at which the settings may have been longer.
+	// earlierBusyAt holds the previous values of busyAt. They still matter, because the lease or
+	// backoff settings may have been longer then.
 	earlierBusyAt []time.Duration
 }
 
@@ -107,7 +109,7 @@ func (q *queue) groupOf(s *session, filter string) *consumerGroup {
 func (b *Broker) noteJoin(op *Operation, sub Subscription) {
 	if g := b.queue.groupOf(op.conn.session, sub.Filter); g != nil {
 		g.joins = append(g.joins, write[Subscription]{op, sub})
-		if g.reader != nil { // it may move the cursor
+		if g.reader != nil { // a SUBSCRIBE may move a stream cursor
 			g.rewinds = append(g.rewinds, op)
 		}
 	}
@@ -437,13 +439,15 @@ func (b *Broker) isOwed(g *consumerGroup, m *Message) bool {
 	isLog := q.settings.must(m.begin, never, func(s QueueSettings) bool { return s.Log })
 	for _, join := range g.joins {
 		s, selects := join.conn.session, func(sub Subscription) bool { return sub.selectsStored(m) }
-		// A change of the filter makes dead letters of a work queue's backlog, and skips a log's.
+		// A change of the group's filter dead-letters the excluded messages of a work queue, and
+		// skips those of a log.
 		if join.outcome != Accepted || !selects(join.value) || b.mayExclude(g, m, max(m.end, join.end)) || isLog && b.mayExclude(g, m, never) {
 			continue
 		}
 		// A group outlives its members, and a subscription outlives the queue.
 		isSubscribed := s.subscriptions[join.value.Filter].must(m.begin, never, selects) && s.isReceiving() && !anyMayFollow(g.deletions, join.begin)
-		// A deleted group has no claim to the messages before its members return.
+		// After a deletion of the group, it is not owed the messages that were published before a
+		// member joined again.
 		isSubscribed = isSubscribed && (join.end < m.begin || len(g.deletions) == 0)
 		exists := !anyMayFollow(slices.Concat(q.deletions, g.deletions), join.begin)
 		isFirst := !slices.ContainsFunc(q.groups, func(other *consumerGroup) bool {

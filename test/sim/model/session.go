@@ -225,7 +225,9 @@ func (b *Broker) settleConnection(c *Connection) {
 	m := c.will
 	switch {
 	case m == nil || b.hadFault(c.begin):
-	case c.wasRetried && b.commandAt >= b.idleBefore(c.begin): // it may have ended an attempt
+	case c.wasRetried && b.commandAt >= b.idleBefore(c.begin):
+		// A command may have closed an earlier connection attempt, which then published the same
+		// will.
 	case b.isDrained(c, c.begin):
 		if slices.ContainsFunc(b.sessions, func(s *session) bool { return len(s.receiptsOf(m)) > 0 }) {
 			b.violate(RuleWill, "the will %s is published, although %s has not lost its connection", m.Payload, c.Client)
