@@ -19,8 +19,8 @@ const (
 // Reserved reports whether a topic name or filter is in a namespace reserved by the server: $SYS,
 // $share, $queue, $stream, $history or $CONTROL. In these namespaces, clients may publish only to
 // topics that the server defines. $CONTROL is reserved because Mosquitto's tools publish commands
-// to it that can contain passwords. Other topics starting with '$' are ordinary topics, because
-// devices built for cloud services publish to $aws/... and $iothub/...
+// to it that can contain passwords. Other topics starting with '$' are not reserved in this sense,
+// because devices built for cloud services publish to $aws/... and $iothub/...
 func Reserved(topic []byte) bool {
 	// Keep this function short enough to be inlined.
 	return len(topic) > 0 && topic[0] == '$' && hasReservedPrefix(topic)
