@@ -35,7 +35,8 @@ var soakSettings = []string{
 	"connectors.db.out={from: $tenants/+/telemetry/+, to: readings, columns: {id: id, n: payload.n}}",
 }
 
-// Under mixed load and faults, no acknowledged message is lost and no resource leaks.
+// Under mixed load and faults, no acknowledged message is lost and no resource leaks. That includes
+// disk space, although one member of a persistent group never acknowledges its messages.
 // `make test-long NAME=soak` runs this test for 90 minutes.
 func TestSoak(t *testing.T) {
 	tier.SkipInGate(t, "runs for at least a minute")
@@ -86,15 +87,14 @@ type soak struct {
 type soakGauge struct {
 	title, metric string // an empty metric stands for the size of the data directory
 	unit          float64
-	mustLevelOff  bool
 }
 
 var soakGauges = []soakGauge{
-	{"Resident memory, MiB", "process_resident_memory_bytes", 1 << 20, true},
-	{"Heap at the last garbage collection, MiB", "millrace_memory_in_use_bytes", 1 << 20, true},
-	{"Goroutines", "go_goroutines", 1, true},
-	{"File descriptors", "process_open_fds", 1, true},
-	{"Data directory, MiB", "", 1 << 20, false}, // rises and falls by whole log segments
+	{"Resident memory, MiB", "process_resident_memory_bytes", 1 << 20},
+	{"Heap at the last garbage collection, MiB", "millrace_memory_in_use_bytes", 1 << 20},
+	{"Goroutines", "go_goroutines", 1},
+	{"File descriptors", "process_open_fds", 1},
+	{"Data directory, MiB", "", 1 << 20},
 }
 
 // injectFault applies each kind of fault in turn, and repairs it. The first node is never
@@ -201,7 +201,7 @@ func (s *soak) checkGrowth() {
 		for i, points := range s.series[g.title] {
 			middle, last := third(points, 1), third(points, 2)
 			s.t.Logf("node %d: %s: %.0f in the middle third, %.0f in the last", i+1, g.title, middle, last)
-			if g.mustLevelOff && last > 1.1*middle {
+			if last > 1.1*middle {
 				s.t.Errorf("node %d: %s: grew by more than 10%%", i+1, g.title)
 			}
 		}

@@ -36,7 +36,7 @@ var soakTenants = [...]string{"acme", "globex"}
 // ledger numbers the messages of one workload, and records their fate. It is safe for concurrent
 // use.
 type ledger struct {
-	ackedAtCheck int // used only by checkProgress
+	ackedAtCheck, receivedAtCheck int // used only by checkProgress
 
 	mu              sync.Mutex
 	acked, received []bool // by number
@@ -91,10 +91,10 @@ func (l *ledger) tally() (acked int, missing []int) {
 
 // soakLoad is the clients of TestSoak.
 type soakLoad struct {
-	nodes                    *nodes
-	commands, jobs, readings ledger
-	receiving, publishing    context.Context // publishing ends first
-	stopPublishing           func()
+	nodes                              *nodes
+	commands, jobs, readings, invoices ledger
+	receiving, publishing              context.Context // publishing ends first
+	stopPublishing                     func()
 
 	mu    sync.Mutex
 	waits []time.Duration // of the backends' messages since takeWaits
@@ -114,6 +114,10 @@ func startSoakLoad(t *testing.T, c *nodes) *soakLoad {
 	subscribing.Add(soakDevices)
 	for i := range soakDevices {
 		run(func(r *rand.Rand) { l.runDevice(r, i, sync.OnceFunc(subscribing.Done)) })
+	}
+	for _, id := range []string{"biller-a", "biller-b", hungMember} {
+		subscribing.Add(1)
+		run(func(r *rand.Rand) { l.runMember(r, id, sync.OnceFunc(subscribing.Done)) })
 	}
 	subscribing.Wait()
 	for i := range 5 {
@@ -185,7 +189,7 @@ func commandTopic(device int) string {
 	return fmt.Sprintf("$tenants/%s/command/%d", soakTenants[device%len(soakTenants)], device/len(soakTenants))
 }
 
-// runBackend sends up to 20 messages per second: commands for random devices, and jobs.
+// runBackend sends up to 20 messages per second: commands for random devices, jobs and invoices.
 func (l *soakLoad) runBackend(r *rand.Rand) {
 	for since := time.Now(); ; {
 		c := l.connect(l.publishing, r, "backend", client.Options{CleanStart: true})
@@ -196,6 +200,8 @@ func (l *soakLoad) runBackend(r *rand.Rand) {
 			to, topic, note := &l.jobs, fmt.Sprint("$queue/jobs/", r.IntN(100)), shortNote
 			if i := r.IntN(2 * soakDevices); i < soakDevices {
 				to, topic, note = &l.commands, commandTopic(i), r.IntN(maxCommandNote)
+			} else if r.IntN(5) == 0 { // large, so that a backlog that keeps its log would show
+				to, topic, note = &l.invoices, "invoices", r.IntN(maxCommandNote)
 			}
 			if to.publish(l.publishing, c, topic, note) != nil {
 				break
@@ -235,6 +241,33 @@ func (l *soakLoad) runWorker(r *rand.Rand) {
 	}
 }
 
+// hungMember is the client ID of the member that stays connected and acknowledges nothing.
+const hungMember = "biller-hung"
+
+// runMember is a persistent member of the group that processes invoices. The hung member leaves
+// when publishing ends, so that the others get the messages that it holds.
+func (l *soakLoad) runMember(r *rand.Rand, id string, subscribed func()) {
+	defer subscribed()
+	ctx, record := l.receiving, &l.invoices
+	if id == hungMember {
+		ctx, record = l.publishing, nil
+	}
+	for {
+		c := l.connect(ctx, r, "backend", withSessionExpiry(client.Options{ClientID: id, ManualAck: record == nil}, 3600))
+		if c == nil {
+			return
+		}
+		if c.SubscribeTo(ctx, 1, "$share/billing/invoices") == nil {
+			if subscribed(); record != nil {
+				record.receive(ctx, c, "")
+			}
+			for _, err := c.Receive(ctx); err == nil; _, err = c.Receive(ctx) {
+			}
+		}
+		c.Close()
+	}
+}
+
 // runVisitors connects a new client each second. Its ID, filter and retained topic are never used
 // again, and its state expires, which exposes tables that keep their entries.
 func (l *soakLoad) runVisitors(r *rand.Rand, stream int) {
@@ -257,10 +290,11 @@ func (l *soakLoad) runVisitors(r *rand.Rand, stream int) {
 }
 
 func (l *soakLoad) ledgers() map[string]*ledger {
-	return map[string]*ledger{"commands": &l.commands, "jobs": &l.jobs, "readings": &l.readings}
+	return map[string]*ledger{"commands": &l.commands, "jobs": &l.jobs, "readings": &l.readings, "invoices": &l.invoices}
 }
 
-// checkProgress fails the test if a workload had no acknowledgement since the last call.
+// checkProgress fails the test if a workload had no acknowledgement since the last call, or if the
+// hung member has stopped its group.
 func (l *soakLoad) checkProgress(t *testing.T) {
 	for name, of := range l.ledgers() {
 		acked, _ := of.tally()
@@ -269,6 +303,11 @@ func (l *soakLoad) checkProgress(t *testing.T) {
 		}
 		of.ackedAtCheck = acked
 	}
+	acked, missing := l.invoices.tally()
+	if acked-len(missing) == l.invoices.receivedAtCheck {
+		t.Error("no invoices were processed since the last fault")
+	}
+	l.invoices.receivedAtCheck = acked - len(missing)
 }
 
 // finish stops the publishers, and waits until every acknowledged message has arrived.
@@ -296,5 +335,6 @@ func (l *soakLoad) finish(t *testing.T, db *database.Postgres) {
 	commands, _ := l.commands.tally()
 	jobs, _ := l.jobs.tally()
 	readings, _ := l.readings.tally()
-	t.Logf("acknowledged and delivered: %d commands, %d jobs and %d readings", commands, jobs, readings)
+	invoices, _ := l.invoices.tally()
+	t.Logf("acknowledged and delivered: %d commands, %d jobs, %d readings and %d invoices", commands, jobs, readings, invoices)
 }
