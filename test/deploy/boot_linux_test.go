@@ -98,6 +98,8 @@ func operating(t *testing.T) string {
 			c = "timeout --preserve-status 3 " + c + " --mqtt :1999 --admin off"
 		case strings.HasPrefix(c, "millrace top"):
 			c += " -o json"
+		case strings.Contains(c, " purge "):
+			c += " --yes"
 		}
 		all = append(all, strings.Replace(c, "--for 1m", "--for 1s", 1))
 	}
@@ -124,6 +126,7 @@ for i in $(seq 600); do millrace queue list > /dev/null 2>&1 && break; sleep 0.1
 step systemctl is-active millrace
 step millrace queue create orders
 step millrace pub '$queue/orders' one
+step millrace pub -i sensor-7 -x 1h greetings hello
 step millrace queue list
 echo sesame | step runuser -u millrace -- millrace user add --stdin anna -c /etc/millrace/millrace.yaml
 step millrace user list
