@@ -2,10 +2,11 @@ package broker
 
 import (
 	"errors"
+	"sync/atomic"
+
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
-	"sync/atomic"
 )
 
 // In a cluster, a persistent session receives the QoS 1 and QoS 2 messages of one connection in

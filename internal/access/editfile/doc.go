@@ -1,2 +1,2 @@
-// Package editfile changes password and ACL files atomically, under a lock that processes share.
+// Package editfile changes password files atomically, under a lock that processes share.
 package editfile

@@ -81,8 +81,7 @@ type ApplyConfiguration struct {
 	Backlogs          BacklogPolicy   `json:"backlogs,omitzero"`
 }
 
-// ErrDeclared means that a queue cannot be changed or deleted, because the configuration defines
-// it.
+// ErrDeclared means that a queue cannot be changed directly, because the configuration defines it.
 var ErrDeclared = errors.New("queue: the configuration defines this queue")
 
 // Limits of the history of versions.
