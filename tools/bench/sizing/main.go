@@ -91,4 +91,4 @@ func run(ctx context.Context, o *options, doc string) error {
 }
 
 // Markers that enclose the generated tables in the Markdown file.
-const begin, end = "<!-- measured: begin -->", "<!-- measured: end -->"
+const begin, end = "<!-- begin of the sizing tool's output -->", "<!-- end of the sizing tool's output -->"
