@@ -55,7 +55,7 @@ func buildNameIndex(t *testing.T) *nameIndex {
 	x := &nameIndex{paths: map[string]bool{}, words: map[string]bool{}, flags: map[string]bool{}}
 	repository := os.DirFS("../..")
 	err := fs.WalkDir(repository, ".", func(name string, d fs.DirEntry, err error) error {
-		if err != nil || d.IsDir() && (name == "bin" || name == ".git") {
+		if err != nil || d.IsDir() && (name == "bin" || name == ".git" || d.Name() == "node_modules") {
 			return cmp.Or(err, fs.SkipDir)
 		}
 		for rest, more := name, true; more; _, rest, more = strings.Cut(rest, "/") {
