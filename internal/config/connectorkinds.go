@@ -24,6 +24,7 @@ type connectorKind struct {
 	checkURL   func(c *Connector, ps *errorCollector, key string)
 	checkRoute func(c *Connector, r *ConnectorRoute) error
 	tlsSchemes []string
+	forms      []formLayout // see ConnectorForms
 }
 
 // Values of Connector.Kind.
@@ -45,27 +46,33 @@ func init() {
 		name: KindBridge, plural: "MQTT bridges", schemes: []string{"mqtt", "mqtts", "ws", "wss"}, tlsSchemes: []string{"mqtts", "wss"},
 		settings: []string{"in", "username", "password_file", "client_id", "version", "separate_inbound", "clean_session", "strip_retain", "status_topic", "remote_status_topic"},
 		checkURL: (*Connector).checkBridgeURL,
+		forms:    []formLayout{bridgeForm},
 	}, {
 		name: KindWebhook, plural: "webhooks", schemes: []string{"http", "https"}, tlsSchemes: []string{"https"},
 		settings:      []string{"username", "password_file", "secret_file", "headers", "header_files", "concurrency", "batch", "format"},
 		duplicateHint: "the receiver can detect duplicates by the webhook-id header",
 		checkURL:      (*Connector).checkAddresses, checkRoute: (*Connector).checkWebhookRoute,
+		forms: []formLayout{webhookForm, influxForm},
 	}, {
 		name: KindKafka, plural: "Kafka connectors", schemes: []string{"kafka", "kafkas"}, tlsSchemes: []string{"kafkas"},
 		settings:   []string{"in", "username", "password_file", "sasl_mechanism"},
 		checkRoute: func(_ *Connector, r *ConnectorRoute) error { return r.checkKafkaOut() },
+		forms:      []formLayout{kafkaForm},
 	}, {
 		name: KindPostgres, plural: "PostgreSQL connectors", schemes: []string{"postgres", "postgresql"}, tlsSchemes: []string{"postgres", "postgresql"},
 		settings: []string{"username", "password_file", "keep_written"},
 		checkURL: (*Connector).checkPostgres, checkRoute: (*Connector).checkPostgresRoute,
+		forms: []formLayout{postgresForm},
 	}, {
 		name: KindProgram, plural: "exec connectors", schemes: []string{"exec"},
 		duplicateHint: "the program can detect duplicates by the message ID",
 		checkURL:      (*Connector).checkProgramURL,
+		forms:         []formLayout{programForm},
 	}, {
 		name: KindLocal, plural: "local routes", schemes: []string{"local"},
 		settings: []string{"strip_retain"},
 		checkURL: (*Connector).checkLocalURL, checkRoute: (*Connector).checkLocalRoute,
+		forms: []formLayout{localForm},
 	}}
 }
 

@@ -172,6 +172,26 @@ func (d Document) Set(key, value string) error {
 	return ps.err()
 }
 
+// SetList changes a cluster setting that is a list. Unlike with Set, the items may contain commas.
+// Masked items stay masked; see Unmask.
+func (d Document) SetList(key string, items []string) error {
+	if f, _, found := Default().find(key); !found || !f.isOfCluster {
+		return d.CheckKey(key)
+	} else if f.value.Kind() != reflect.Slice {
+		return &Error{Key: key, Reason: "this setting is not a list (accepted: " + f.accepted() + ")"}
+	}
+	for at := range len(key) {
+		if key[at] != '.' {
+			continue
+		}
+		if f, _, _ := Default().find(key[:at]); f.isEntry && isWithin(key, key[:at]) {
+			d[key[:at]] = entryValue
+		}
+	}
+	d[key] = encodeValue(reflect.ValueOf(items))
+	return nil
+}
+
 // Unset resets a setting to its default, or removes an entry or a section with all its settings. It
 // reports whether d had any of them.
 func (d Document) Unset(key string) bool {

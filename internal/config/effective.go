@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"crypto/sha256"
 	"encoding/hex"
 	"fmt"
@@ -20,6 +21,7 @@ type Setting struct {
 	// default of a declared queue's setting is its value in queues.defaults.
 	Changed bool
 	Default string
+	Items   []string // of a list, with secrets masked
 }
 
 // ListSettings returns all settings of c, in the order of the schema.
@@ -31,6 +33,12 @@ func (c *Config) ListSettings() (list []Setting) {
 		s := Setting{Key: key, Scope: f.scope(), Value: maskValue(f), Digest: digestOf(key, f.value), Changed: format(f.value) != format(usual)}
 		if given := c.given[key]; given.digest == s.Digest {
 			s.Value = given.reference
+		}
+		switch items := f.value.Interface().(type) {
+		case []string:
+			s.Items = items
+		case SecretPairs:
+			s.Items = items.masked()
 		}
 		if s.Changed {
 			s.Default = maskValue(schemaField{value: usual})
@@ -76,16 +84,27 @@ type Description struct {
 	Choices  []string `json:"choices,omitempty"`
 	Accepted string   `json:"accepted"`
 	Default  string   `json:"default,omitempty"`
-	Text     string   `json:"text"`
+	Text     string   `json:"text" doc:"The complete reference text."`
+	Label    string   `json:"label,omitempty" doc:"Readable name. Only common settings and those of connectors have one."`
+	Help     string   `json:"help" doc:"One line that explains the setting."`
+	Example  string   `json:"example,omitempty"`
+	Common   bool     `json:"common,omitempty" doc:"Whether the setting is one of those that are changed most often."`
 }
 
 // Describe returns the descriptions of all settings, in the order of the schema.
 func Describe() (all []Description) {
-	forEachSetting(func(key string, f schemaField) {
-		choices := strings.FieldsFunc(f.tag.Get("one"), func(r rune) bool { return r == '|' })
-		all = append(all, Description{key, f.scope(), !f.isReloadable, f.kind(), choices, f.accepted(), maskValue(f), f.doc})
-	})
+	forEachSetting(func(key string, f schemaField) { all = append(all, f.describe(key)) })
 	return all
+}
+
+func (f schemaField) describe(key string) Description {
+	choices := strings.FieldsFunc(cmp.Or(f.tag.Get("one"), f.tag.Get("choices")), func(r rune) bool { return r == '|' })
+	firstSentence, _, _ := strings.Cut(f.doc, ". ")
+	return Description{
+		Key: key, Scope: f.scope(), Restart: !f.isReloadable, Kind: f.kind(), Choices: choices, Accepted: f.accepted(), Default: maskValue(f), Text: f.doc,
+		Label: f.tag.Get("label"), Help: cmp.Or(f.tag.Get("help"), strings.TrimSuffix(firstSentence, ".")+"."), Example: f.tag.Get("example"),
+		Common: f.tag.Get("label") != "" && !strings.Contains(key, "*"),
+	}
 }
 
 func (f schemaField) scope() string {

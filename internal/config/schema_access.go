@@ -7,7 +7,7 @@ type Access struct {
 	// Whether anonymous clients may connect. true: from anywhere. false: never. auto: only from the
 	// local machine, and only until the first user is added; any credentials that these clients
 	// send are ignored.
-	Anonymous string `yaml:"anonymous" one:"auto|true|false" reload:"yes"`
+	Anonymous string `yaml:"anonymous" one:"auto|true|false" reload:"yes" label:"Anonymous clients" help:"Whether clients may connect without authentication. auto: only local ones, until a user exists." example:"false"`
 
 	// Password file, with one user and password hash per line. Mosquitto password files and
 	// dynamic-security.json work without conversion. A node never writes this file; users from

@@ -9,7 +9,7 @@ type Limits struct {
 	// replaces one that has been open for a second without sending any data; if there is no such
 	// connection, the new one is closed immediately. 0: limited only by the process's file
 	// descriptor limit.
-	MaxConnections int `yaml:"max_connections" min:"0" max:"100000000" reload:"yes"`
+	MaxConnections int `yaml:"max_connections" min:"0" max:"100000000" reload:"yes" label:"Maximum connections" help:"Concurrent connections per node. 0 means only the file descriptor limit." example:"50000"`
 
 	// Rate limit for new connections per second, across all listeners. Excess connections wait in
 	// the kernel's accept queue. 0: no limit.
@@ -51,7 +51,7 @@ type Limits struct {
 
 	// Maximum size of a packet after CONNECT, advertised to MQTT 5.0 clients as Maximum Packet
 	// Size. A larger packet closes the connection with Packet too large (0x95).
-	MaxPacketSize Size `yaml:"max_packet_size" min:"128" max:"256MiB" reload:"yes"`
+	MaxPacketSize Size `yaml:"max_packet_size" min:"128" max:"256MiB" reload:"yes" label:"Maximum packet size" help:"A client that sends a larger packet is disconnected." example:"4MiB"`
 
 	// Maximum number of unacknowledged QoS 1 and 2 messages that a client may have in flight to the
 	// broker, advertised to MQTT 5.0 clients as Receive Maximum. At the limit, the broker stops
@@ -64,7 +64,7 @@ type Limits struct {
 	// client's Receive Maximum is lower, that limit applies. Further messages are queued in the
 	// client's session. A client that acknowledges in batches, such as Telegraf, needs a value of
 	// at least its batch size.
-	MaxInflight int `yaml:"max_inflight" min:"1" max:"65535" reload:"yes"`
+	MaxInflight int `yaml:"max_inflight" min:"1" max:"65535" reload:"yes" label:"Messages in flight per client" help:"QoS 1 and 2 messages that a client has not acknowledged yet." example:"100"`
 
 	// Maximum time that a client may go without acknowledging any message while its in-flight
 	// window (max_inflight) is full and more messages are queued. The client is then disconnected,
@@ -80,7 +80,7 @@ type Limits struct {
 
 	// Maximum number of QoS 1 and 2 messages queued for one offline or slow client. See
 	// queue_overflow. 0: no messages are queued.
-	MaxQueuedMessages int `yaml:"max_queued_messages" min:"0" max:"100000000" reload:"yes"`
+	MaxQueuedMessages int `yaml:"max_queued_messages" min:"0" max:"100000000" reload:"yes" label:"Queued messages per client" help:"QoS 1 and 2 messages that are stored for an offline or slow client." example:"50000"`
 
 	// Number of messages by which a client's queue may exceed max_queued_messages during a burst of
 	// up to one minute, while the client is connected and keeps acknowledging. max_queued_bytes
@@ -90,11 +90,11 @@ type Limits struct {
 	// Maximum size of the messages queued for one client, counting topics, properties and payloads.
 	// See queue_overflow. The same limit applies separately to unacknowledged messages in flight,
 	// but one message may always be in flight. 0: no limit.
-	MaxQueuedBytes Size `yaml:"max_queued_bytes" min:"0" max:"1TiB" reload:"yes"`
+	MaxQueuedBytes Size `yaml:"max_queued_bytes" min:"0" max:"1TiB" reload:"yes" label:"Queue size per client" help:"Total size of the messages that are stored for one client." example:"256MiB"`
 
 	// Message to drop when a client's queue is full: the oldest queued message (drop_oldest) or the
 	// new message (drop_newest). Drops are counted in the metrics.
-	QueueOverflow SessionOverflow `yaml:"queue_overflow" one:"drop_oldest|drop_newest" reload:"yes"`
+	QueueOverflow SessionOverflow `yaml:"queue_overflow" one:"drop_oldest|drop_newest" reload:"yes" label:"Full client queue" help:"Which message is dropped when a client's queue is full." example:"drop_newest"`
 
 	// Maximum amount of unsent output buffered for a slow client. Above it, QoS 0 messages to that
 	// client are dropped and counted, and QoS 1 and 2 messages are queued in its session. Other
@@ -155,7 +155,7 @@ type Limits struct {
 
 	// Maximum time that the session of an offline client is kept. A longer Session Expiry Interval
 	// is reduced to this value, which MQTT 5.0 clients receive in the CONNACK. 0: no limit.
-	MaxSessionExpiry time.Duration `yaml:"max_session_expiry" min:"0" max:"1193046h" reload:"yes"`
+	MaxSessionExpiry time.Duration `yaml:"max_session_expiry" min:"0" max:"1193046h" reload:"yes" label:"Maximum session expiry" help:"How long the session of an offline client is kept. 0 means no limit." example:"30d"`
 
 	// Session expiry for MQTT 3.1.1 clients that connect with clean session off. These clients
 	// cannot request an expiry interval. The value is limited by max_session_expiry. 0:
@@ -175,7 +175,7 @@ type Limits struct {
 	// message is rejected and not delivered. An MQTT 5.0 publisher receives Quota exceeded (0x97);
 	// an MQTT 3.1.1 publisher is disconnected, because that version cannot reject a publish. A QoS
 	// 0 message or a will message is delivered but not retained. 0: no limit.
-	MaxRetainedMessages int `yaml:"max_retained_messages" min:"0" max:"1000000000" reload:"yes"`
+	MaxRetainedMessages int `yaml:"max_retained_messages" min:"0" max:"1000000000" reload:"yes" label:"Maximum retained messages" help:"Further retained messages are rejected. 0 means no limit." example:"500000"`
 
 	// Maximum total size of all retained messages, counting topics, properties and payloads.
 	// Enforced like max_retained_messages. 0: no limit.

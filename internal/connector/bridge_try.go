@@ -42,7 +42,7 @@ func (c *connector) tryBroker(ctx context.Context) (string, error) {
 		result += ", retained messages not supported"
 	}
 	conn.disconnect()
-	if len(c.in) > 0 && !c.o.CleanSession || c.o.ExactlyOnce {
+	if !c.isDraft && (len(c.in) > 0 && !c.o.CleanSession || c.o.ExactlyOnce) {
 		result += c.trySession(ctx)
 	}
 	return result, nil

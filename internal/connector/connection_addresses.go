@@ -69,7 +69,7 @@ func (c *connector) tryAddresses(ctx context.Context) (string, error) {
 	var results []string
 	works := false
 	for _, address := range addresses {
-		one := &connector{Name: c.Name, o: c.o, set: c.set, in: c.in}
+		one := &connector{Name: c.Name, o: c.o, set: c.set, in: c.in, isDraft: c.isDraft}
 		one.o.URL = address
 		one.initDriver()
 		if address == addresses[c.currentAddress.Load()] {

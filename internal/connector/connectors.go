@@ -187,12 +187,20 @@ func (con *Connectors) retire(c *connector) {
 	}()
 }
 
+// newConnector returns a connector that is not running. k must be valid.
+func (con *Connectors) newConnector(name string, k config.Connector) *connector {
+	in, _ := config.ParseInRoutes(k.In, kindOf(&k).hasNamedTopics) // already validated
+	c := &connector{Name: name, o: k, set: con, in: in, resync: make(chan struct{}, 1)}
+	c.initDriver()
+	c.sources = newSources(c, k.OutRoutes())
+	return c
+}
+
 // start starts a connector. The connector sends nothing until a retiring one with the same name has
 // stopped. If resync is true, it resends the retained messages.
 func (con *Connectors) start(name string, k config.Connector, resync bool) *connector {
-	in, _ := config.ParseInRoutes(k.In, kindOf(&k).hasNamedTopics) // already validated
-	c := &connector{Name: name, o: k, set: con, in: in, removed: con.listRemovedRoutes(name), resync: make(chan struct{}, 1)}
-	c.initDriver()
+	c := con.newConnector(name, k)
+	c.removed = con.listRemovedRoutes(name)
 	if resync {
 		wake.Signal(c.resync)
 	}
@@ -201,11 +209,10 @@ func (con *Connectors) start(name string, k config.Connector, resync bool) *conn
 	}
 	c.stopped, c.stop = context.WithCancel(context.Background())
 	if !c.kind.hasNamedTopics {
-		c.receives = newTopicMappings(in, false)
+		c.receives = newTopicMappings(c.in, false)
 	}
 	c.key, _ = config.ParsePartitionKey(k.PartitionKey)
 	c.birthFilters = k.BirthFilters()
-	c.sources = newSources(c, k.OutRoutes())
 	predecessor := con.retiring[name]
 	for _, from := range c.sources {
 		c.running.Go(func() { // exits when the connector stops
@@ -314,6 +321,7 @@ type connector struct {
 	liveOnly     [][]byte
 	birthFilters []string      // see config.Connector.BirthFilters
 	resync       chan struct{} // signaled when the remote broker may lack the retained messages
+	isDraft      bool          // see TryDraft
 
 	stopped context.Context
 	stop    context.CancelFunc

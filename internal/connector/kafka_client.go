@@ -144,5 +144,35 @@ func (d *kafkaDriver) try(ctx context.Context) (string, error) {
 	}
 	slices.Sort(names)
 	names = slices.Compact(names)
+	if c.isDraft {
+		return describeKafkaTopics(ctx, client, names)
+	}
 	return "connected to Kafka; topics found: " + strings.Join(names, ", "), checkKafkaTopics(ctx, client, names)
+}
+
+// describeKafkaTopics is like checkKafkaTopics, but creates no topic. A missing topic is not an
+// error, because Kafka may create it for the running connector.
+func describeKafkaTopics(ctx context.Context, client *kgo.Client, names []string) (string, error) {
+	request := kmsg.NewPtrMetadataRequest()
+	for _, name := range names {
+		request.Topics = append(request.Topics, kmsg.MetadataRequestTopic{Topic: &name})
+	}
+	response, err := request.RequestWith(ctx, client)
+	if err != nil {
+		return "", err
+	}
+	var missing []string
+	for _, t := range response.Topics {
+		switch err := kerr.ErrorForCode(t.ErrorCode); {
+		case err == nil || t.Topic == nil || errors.Is(err, kerr.LeaderNotAvailable):
+		case errors.Is(err, kerr.UnknownTopicOrPartition):
+			missing = append(missing, *t.Topic)
+		default:
+			return "", fmt.Errorf("topic %s: %w", *t.Topic, err)
+		}
+	}
+	if slices.Sort(missing); len(missing) > 0 {
+		return "connected to Kafka; create these missing topics, unless Kafka creates topics automatically: " + strings.Join(missing, ", "), nil
+	}
+	return "connected to Kafka; topics found: " + strings.Join(names, ", "), nil
 }

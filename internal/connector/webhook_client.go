@@ -17,6 +17,7 @@ import (
 	"net/http"
 	"net/http/httptrace"
 	"net/url"
+	"slices"
 	"strconv"
 	"strings"
 	"sync/atomic"
@@ -24,6 +25,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/platform/clock"
+	"github.com/millrace-mq/millrace/internal/platform/secrets"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/mqtt"
 )
@@ -182,11 +184,29 @@ func (h *webhookClient) doAt(ctx context.Context, address config.URL, method str
 	if response.status/100 != 2 || h.c.o.Format != "" {
 		start, _ := io.ReadAll(io.LimitReader(answer.Body, 200))
 		response.excerpt = strings.Join(strings.Fields(strings.ToValidUTF8(string(start), "")), " ")
+		if h.c.isDraft && h.isEchoed(response.excerpt, r.URL) {
+			response.excerpt = secrets.Hidden
+		}
 		response.isWebPage = strings.HasPrefix(http.DetectContentType(start), "text/html")
 		response.exception = answer.Header.Get("X-Clickhouse-Exception-Code")
 	}
 	_, _ = io.CopyN(io.Discard, answer.Body, 64<<10) // so that the connection can be reused
 	return response, nil
+}
+
+// isEchoed reports whether the excerpt of a response repeats a configured header, or the path, the
+// query or the password of the URL. It compares only the first bytes, because the excerpt may end
+// inside a secret.
+func (h *webhookClient) isEchoed(excerpt string, u *url.URL) bool {
+	const compared = 6
+	password, _ := u.User.Password()
+	values := []string{u.Path, u.RawQuery, password}
+	for name := range h.header {
+		if words := strings.Fields(h.header.Get(name)); name != "User-Agent" && len(words) > 0 {
+			values = append(values, words[len(words)-1]) // without a scheme such as Bearer
+		}
+	}
+	return slices.ContainsFunc(values, func(v string) bool { return len(v) > 1 && strings.Contains(excerpt, v[:min(len(v), compared)]) })
 }
 
 // post sends a POST request. If the response is not a success, the error is that response.

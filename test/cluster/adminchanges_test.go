@@ -61,7 +61,7 @@ var adminChecks = []adminCheck{
 }
 
 // readOnlyOperations use POST, but change nothing that other nodes depend on.
-var readOnlyOperations = []string{"POST reload", "POST backup", "POST connectors/{connector}/try", "POST connectors/{connector}/preview"}
+var readOnlyOperations = []string{"POST reload", "POST backup", "POST connectors/{connector}/try", "POST connectors/{connector}/try-draft", "POST connectors/{connector}/preview"}
 
 func TestEveryAdminChangeAppliesOnOtherNodes(t *testing.T) {
 	rig := newAdminRig(t, 3, 50*time.Millisecond)

@@ -57,20 +57,21 @@ type ConfigStatus struct {
 }
 
 // ConfigChange is a request to change the cluster settings. At most one of Settings, Own and
-// Rollback replaces them all. Unset and Set apply afterwards.
+// Rollback replaces them all. Unset, Set and Lists apply afterwards.
 type ConfigChange struct {
-	Version      *uint64           `json:"version,omitempty" doc:"Version that the change is based on. The request fails if that is not the current one."`
-	Settings     map[string]any    `json:"settings,omitzero" doc:"All cluster settings, by key. An entry, such as quotas.NAME, has the value {}. A masked secret keeps its current value."`
-	Own          bool              `json:"own,omitempty" doc:"Whether to take all cluster settings from the configuration of the node that receives the request."`
-	Rollback     *uint64           `json:"rollback,omitempty" doc:"Earlier version whose settings to restore."`
-	Unset        []string          `json:"unset,omitempty" doc:"Keys of settings to reset to their defaults, or of entries to remove."`
-	Set          map[string]string `json:"set,omitempty" doc:"Values by key, in the syntax of the flag --set."`
-	Users        *string           `json:"users,omitempty" doc:"Content of the file that access.users names. Required if that name changes."`
-	Rules        *string           `json:"rules,omitempty" doc:"Content of the file that access.rules names. Required if that name changes."`
-	DryRun       bool              `json:"dry_run,omitempty" doc:"Whether to validate and preview the change without applying it."`
-	Confirm      bool              `json:"confirm,omitempty" doc:"Whether to apply the change even if it has risks or losses."`
-	ConfirmRisks bool              `json:"confirm_risks,omitempty" doc:"Whether to apply the change even if it has risks. It still fails if it has losses."`
-	Comment      string            `json:"comment,omitempty" doc:"Note for the history, up to 200 bytes."`
+	Version      *uint64             `json:"version,omitempty" doc:"Version that the change is based on. The request fails if that is not the current one."`
+	Settings     map[string]any      `json:"settings,omitzero" doc:"All cluster settings, by key. An entry, such as quotas.NAME, has the value {}. A masked secret keeps its current value."`
+	Own          bool                `json:"own,omitempty" doc:"Whether to take all cluster settings from the configuration of the node that receives the request."`
+	Rollback     *uint64             `json:"rollback,omitempty" doc:"Earlier version whose settings to restore."`
+	Unset        []string            `json:"unset,omitempty" doc:"Keys of settings to reset to their defaults, or of entries to remove."`
+	Set          map[string]string   `json:"set,omitempty" doc:"Values by key, in the syntax of the flag --set."`
+	Lists        map[string][]string `json:"lists,omitempty" doc:"Items of list settings by key. They may contain commas. A masked secret keeps its current value."`
+	Users        *string             `json:"users,omitempty" doc:"Content of the file that access.users names. Required if that name changes."`
+	Rules        *string             `json:"rules,omitempty" doc:"Content of the file that access.rules names. Required if that name changes."`
+	DryRun       bool                `json:"dry_run,omitempty" doc:"Whether to validate and preview the change without applying it."`
+	Confirm      bool                `json:"confirm,omitempty" doc:"Whether to apply the change even if it has risks or losses."`
+	ConfirmRisks bool                `json:"confirm_risks,omitempty" doc:"Whether to apply the change even if it has risks. It still fails if it has losses."`
+	Comment      string              `json:"comment,omitempty" doc:"Note for the history, up to 200 bytes."`
 }
 
 // ConfigResult is the preview or the result of a ConfigChange.
@@ -154,6 +155,9 @@ func (a *api) registerConfigEndpoints() {
 	registerJSON(a, endpoint{request: "GET " + c + "/schema", role: Viewer, summary: "Describe all settings"}, func(context.Context, *struct{}) (Page[config.Description], error) {
 		return Page[config.Description]{Items: config.Describe()}, nil
 	})
+	registerJSON(a, endpoint{request: "GET " + c + "/connector-forms", role: Viewer, summary: "Describe the settings of each kind of connector"}, func(context.Context, *struct{}) (Page[config.ConnectorForm], error) {
+		return Page[config.ConnectorForm]{Items: config.ConnectorForms()}, nil
+	})
 }
 
 // ReadOnly returns a Failure with status 409, for a change of something that a file defines.
@@ -235,6 +239,14 @@ func (a *api) edit(current *configuration.State, c *ConfigChange) (next configur
 		if err := next.Settings.Set(key, c.Set[key]); err != nil {
 			return next, Invalid("%v", err)
 		}
+	}
+	for _, key := range slices.Sorted(maps.Keys(c.Lists)) {
+		if err := next.Settings.SetList(key, c.Lists[key]); err != nil {
+			return next, Invalid("%v", err)
+		}
+	}
+	if len(c.Lists) > 0 {
+		next.Settings.Unmask(current.Settings)
 	}
 	names := next.Settings.Unresolved().Access
 	return next, errors.Join(attachFile(next, configuration.UsersKey, names.Users, c.Users), attachFile(next, configuration.RulesKey, names.Rules, c.Rules))

@@ -75,6 +75,7 @@ func (a *api) registerConnectorEndpoints() {
 	registerJSON(a, endpoint{request: "GET " + c, role: Viewer, summary: "List connectors with their backlog, sorted by name"}, a.connectors)
 	registerJSON(a, endpoint{request: "GET " + c + "/{connector}", role: Viewer, summary: "Get a connector with its connections"}, a.connectorDetail)
 	registerJSON(a, endpoint{request: "POST " + c + "/{connector}/try", noBarrier: true, role: Operator, summary: "Test a connector by opening a separate connection to its remote endpoint"}, a.testConnector)
+	registerJSON(a, endpoint{request: "POST " + c + "/{connector}/try-draft", noBarrier: true, role: Admin, summary: "Test the connection of a new or changed connector without applying its settings", timeout: time.Minute}, a.tryDraft)
 	registerJSON(a, endpoint{request: "POST " + c + "/{connector}/preview", noBarrier: true, role: Operator, summary: "Preview the rows that a connector's routes produce from the message history, without writing anything"}, a.previewConnector)
 	registerJSON(a, endpoint{request: "POST " + c + "/{connector}/sync", role: Operator, summary: "Resend all matching retained messages through a connector"}, a.syncConnector)
 }

@@ -11,6 +11,7 @@ import (
 type Setting struct {
 	Key      string            `json:"key"`
 	Values   map[string]string `json:"values" doc:"Value in effect, by node name. Secrets are masked. A node that does not have the setting is omitted."`
+	Items    []string          `json:"items,omitempty" doc:"Items of a list on the first node that has the setting. Secrets are masked."`
 	Differs  bool              `json:"differs" doc:"Whether the value differs between nodes. Differences in masked secrets are also detected."`
 	Changed  bool              `json:"changed" doc:"Whether the value differs from the default on any node."`
 	Default  string            `json:"default,omitempty" doc:"Default value. Only set if the value is changed."`
@@ -51,7 +52,7 @@ func (a *api) listSettings(ctx context.Context, in *struct {
 		for _, s := range r.value.Settings {
 			if _, known := index[s.Key]; !known {
 				index[s.Key], digests[s.Key] = len(out.Items), s.Digest
-				out.Items = append(out.Items, Setting{Key: s.Key, Values: map[string]string{}, Scope: s.Scope, ReadOnly: s.Scope == "node" || current.IsFromFile(s.Key)})
+				out.Items = append(out.Items, Setting{Key: s.Key, Values: map[string]string{}, Items: s.Items, Scope: s.Scope, ReadOnly: s.Scope == "node" || current.IsFromFile(s.Key)})
 			}
 			item := &out.Items[index[s.Key]]
 			item.Values[r.node], item.Differs = s.Value, item.Differs || s.Digest != digests[s.Key]
