@@ -26,7 +26,7 @@ func TestAccessible(t *testing.T) {
 	p := open(t, s.url, "/")
 	evaluate[chromedp.Void](p, "%s", axe)
 	for _, route := range []string{
-		"/", "/timeline", "/explain?about=lamp", "/tenants", "/tenants/acme", "/clients?view=busiest", "/clients", "/clients/lamp", "/queues", "/queues/orders", "/queues/orders/messages", "/queues/orders/letters", "/queues/orders/partitions", "/queues/orders/settings", "/connectors", "/connectors/cloud", "/topics/retained", "/topics?topic=plant/tank&versus=" + at, "/access?publish=a", "/access/users", "/access/rules", "/access/bans", "/access/keys", "/access/audit", "/settings", "/cluster", "/try", "/explain",
+		"/", "/timeline", "/explain?about=lamp", "/tenants", "/tenants/acme", "/clients?view=busiest", "/clients", "/clients/lamp", "/queues", "/queues/orders", "/queues/orders/messages", "/queues/orders/letters", "/queues/orders/partitions", "/queues/orders/settings", "/connectors", "/connectors/cloud", "/topics/retained", "/topics?topic=plant/tank&versus=" + at, "/access?publish=a", "/access/users", "/access/rules", "/access/bans", "/access/keys", "/access/audit", "/settings", "/settings?search=max", "/cluster", "/try", "/explain",
 	} {
 		p.goes(route)
 		if !p.until(`document.querySelector('h1') && !document.querySelector('.waiting')`) {

@@ -235,6 +235,12 @@ func (t *tab) types(field, text string) {
 	t.do(chromedp.KeyEvent(text))
 }
 
+// resizes changes the width of the window.
+func (t *tab) resizes(width int64) {
+	t.t.Helper()
+	t.do(chromedp.EmulateViewport(width, 1100))
+}
+
 // goes navigates to a route of the dashboard.
 func (t *tab) goes(route string) {
 	t.t.Helper()

@@ -71,14 +71,16 @@ func TestDeadLettersShowTheirTopic(t *testing.T) {
 func TestConfigurationSearch(t *testing.T) {
 	s := start(t, "limits.max_inflight=7")
 	p := open(t, s.url, "/settings")
-	p.sees("limits.max_inflight changed 7 1024", "limits.max_packet_size", "node.data_dir")
+	p.sees("limits.max_inflight changed", "7 default 1024", "limits.max_packet_size")
+	p.types("search", "data_dir")
+	p.sees("node.data_dir")
 	if n := evaluate[int](p, `document.querySelectorAll('h1').length`); n != 1 {
 		t.Errorf("the page has %d headings", n)
 	}
 	p.types("search", "LIMITS max")
 	p.misses("node.data_dir")
 	p.sees("limits.max_packet_size")
-	p.presses("Changed from default")
+	p.presses("Changed")
 	p.misses("limits.max_packet_size", "node.data_dir")
 	p.sees("limits.max_inflight")
 }

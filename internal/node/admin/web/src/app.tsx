@@ -6,7 +6,6 @@ import { Clients } from './clients'
 import { ClusterView } from './cluster'
 import { Connectors, ConnectorView } from './connectors'
 import { useData, useLink } from './data'
-import { Explain, TraceView } from './explain'
 import { shortTime } from './format'
 import { Login } from './login'
 import type { Me } from './me'
@@ -23,6 +22,8 @@ const ClientView = onDemand(undefined, async () => (await import('./one-client')
 const Topics = onDemand('Topics', async () => (await import('./topics')).Topics, (route) => <TenantFilter path={route.path} />)
 const Configuration = onDemand('Configuration', async () => (await import('./configuration')).Configuration)
 const Access = onDemand(undefined, async () => (await import('./access')).Access)
+const Explain = onDemand(undefined, async () => (await import('./explain')).Explain)
+const TraceView = onDemand(undefined, async () => (await import('./explain')).TraceView)
 const Groups = onDemand('Shared subscriptions', async () => (await import('./groups')).Groups)
 const Tenants = onDemand('Tenants', async () => (await import('./tenants')).Tenants)
 const TenantView = onDemand(undefined, async () => (await import('./tenants')).TenantView)
@@ -42,7 +43,7 @@ const pages: Record<string, [string, (route: Route) => ComponentChildren]> = {
   cluster: ['Cluster', () => <ClusterView />],
   settings: ['Configuration', (route) => <Configuration route={route} />],
   try: ['Test client', (route) => <TryIt route={route} />],
-  explain: ['Diagnostics', (route) => (route.path[1] ? <TraceView id={route.path[1]} key={route.path[1]} /> : <Explain route={route} />)],
+  explain: ['Diagnostics', (route) => (route.path[1] ? <TraceView route={route} key={route.path[1]} /> : <Explain route={route} />)],
 }
 
 /** Signs out, and revokes the token if it was issued by a login. */

@@ -1,7 +1,7 @@
 // The dialogs that change the cluster settings. Each change is previewed before it is applied.
 import type { ComponentChildren } from 'preact'
-import { useState } from 'preact/hooks'
-import { callApi, type Page } from './client'
+import { useEffect, useRef, useState } from 'preact/hooks'
+import { callApi, type Failure, type Page } from './client'
 import { useData } from './data'
 import { Dialog, Field, Input, PartialNote, text } from './ui'
 
@@ -17,6 +17,7 @@ export interface Change {
 export interface Setting {
   key: string
   values: Record<string, string>
+  items?: string[]
   differs: boolean
   changed: boolean
   default?: string
@@ -31,10 +32,15 @@ export interface Description {
   accepted: string
   default?: string
   text: string
+  label?: string
+  help: string
+  example?: string
+  common?: boolean
 }
 
-interface Request {
+export interface Request {
   set?: Record<string, string>
+  lists?: Record<string, string[]>
   unset?: string[]
   rollback?: number
 }
@@ -77,8 +83,15 @@ export function ChangeButton({ label, main, danger, ...dialog }: ChangeProps) {
   )
 }
 
-function ChangeDialog({ title, request, closed, children }: Omit<ChangeProps, 'label'> & { closed: () => void }) {
-  const [preview, setPreview] = useState<Result>()
+/** The dialog of ChangeButton. An input event or a new revision discards the preview. The other properties are those of Dialog. */
+export function ChangeDialog({ request, revision, children, ...dialog }: Pick<ChangeProps, 'title' | 'request' | 'children'> & {
+  closed: () => void; revision?: string; wide?: boolean; actions?: ComponentChildren; explain?: (failure: Failure) => ComponentChildren
+}) {
+  const [previewed, setPreviewed] = useState<{ result?: Result; revision?: string }>({})
+  const preview = previewed.revision === revision ? previewed.result : undefined
+  const setPreview = (result?: Result) => setPreviewed({ result, revision })
+  const summary = useRef<HTMLDivElement>(null)
+  useEffect(() => { summary.current?.scrollIntoView({ block: 'nearest' }) }, [preview])
   const run = async (form: FormData) => {
     if (!preview) {
       setPreview(await callApi<Result>('POST', 'config', { ...request(form), dry_run: true }))
@@ -91,10 +104,10 @@ function ChangeDialog({ title, request, closed, children }: Omit<ChangeProps, 'l
     return result.version === result.previous ? 'No changes to apply.' : `Version ${result.version} applied.`
   }
   return (
-    <Dialog title={title} verb={preview ? 'Apply' : 'Preview'} danger={!!(preview?.losses ?? preview?.risks)} typed={preview?.losses && 'apply'} run={run} closed={closed}>
-      <div onInput={() => setPreview(undefined)}>{children}</div>
+    <Dialog {...dialog} verb={preview ? 'Apply' : 'Preview'} danger={!!(preview?.losses ?? preview?.risks)} typed={preview?.losses && 'apply'} run={run}>
+      <div class="stack" onInput={() => setPreview(undefined)}>{children}</div>
       {preview && (
-        <div role="status">
+        <div ref={summary} class="stack" role="status">
           {preview.changes.length > 0 ? <Changes list={preview.changes} /> : <p>No setting changes.</p>}
           {preview.losses?.map((loss) => <p key={loss} class="trouble">This change {loss}.</p>)}
           {preview.risks && <p class="warn">This change {preview.risks.join(', and ')}.</p>}
@@ -107,54 +120,5 @@ function ChangeDialog({ title, request, closed, children }: Omit<ChangeProps, 'l
   )
 }
 
-/** The input for one setting. An empty one stands for the default. */
-export function SettingField({ name, value, description: d, required }: { name: string; value: string; description?: Description; required?: boolean }) {
-  const choices = d?.kind === 'true|false' ? ['true', 'false'] : d?.choices
-  return (
-    <Field label={name} hint={d && `${d.text} Accepted: ${d.accepted}.`}>
-      {choices
-        ? <select name={name}>{[...(choices.includes(value) ? [] : [value]), ...choices].map((c) => <option key={c} selected={c === value}>{c}</option>)}</select>
-        : <Input name={name} defaultValue={value} placeholder={d?.default} required={required} />}
-    </Field>
-  )
-}
-
-/** Returns the request for the fields that differ from their old values, which are keyed by field name. prefix completes a name to a key. */
-export function requestOf(form: FormData, old: Record<string, string>, prefix = ''): Request {
-  const changed = Object.keys(old).filter((name) => text(form, name) !== old[name])
-  return {
-    set: Object.fromEntries(changed.filter((name) => text(form, name)).map((name) => [prefix + name, text(form, name)])),
-    unset: changed.filter((name) => !text(form, name)).map((name) => prefix + name),
-  }
-}
-
-/** The buttons that change or remove the named connector. Without a name, the button that adds one. */
-export function ConnectorButtons({ name }: { name?: string }) {
-  const descriptions = useDescriptions().filter((d) => d.key.startsWith('connectors.*.'))
-  const { data } = useData<{ items: Setting[] }>(name && 'config')
-  const own = data?.items.filter((s) => s.key.startsWith(`connectors.${name}.`)) ?? []
-  if (descriptions.length === 0 || (name && !data)) return null
-  const nameOf = (key: string) => key.split('.').slice(2).join('.')
-  const editable = descriptions.filter((d) => !own.some((s) => s.read_only && nameOf(s.key) === nameOf(d.key)))
-  const valueOf = (field: string) => own.filter((s) => s.changed && nameOf(s.key) === field).map((s) => Object.values(s.values)[0])[0] ?? ''
-  const old = Object.fromEntries(editable.map((d) => [nameOf(d.key), valueOf(nameOf(d.key))]))
-  const fields = <div class="settings">{editable.map((d) => <SettingField key={d.key} name={nameOf(d.key)} value={old[nameOf(d.key)]} description={d} />)}</div>
-  if (!name) {
-    return (
-      <ChangeButton label="New connector" title="New connector" main request={(form) => requestOf(form, old, `connectors.${text(form, 'connector')}.`)}>
-        <Field label="Name"><Input name="connector" required /></Field>
-        {fields}
-      </ChangeButton>
-    )
-  }
-  return (
-    <>
-      <ChangeButton label="Edit…" title={`Edit connector ${name}`} request={(form) => requestOf(form, old, `connectors.${name}.`)}>{fields}</ChangeButton>
-      {editable.length === descriptions.length && (
-        <ChangeButton label="Remove…" title={`Remove connector ${name}`} danger request={() => ({ unset: ['connectors.' + name] })}>
-          <p>The connector stops, and its queue stops capturing messages. The backlog stays in the queue.</p>
-        </ChangeButton>
-      )}
-    </>
-  )
-}
+/** One line of help for a setting. It has an example if the input's placeholder shows the default instead. */
+export const SettingHelp = ({ d }: { d: Description }) => <>{d.help}{d.example && d.default && <> Example: <code>{d.example}</code></>}</>

@@ -1,11 +1,12 @@
 // The settings in effect on each node, the history of the cluster settings, and the reload of the nodes' files.
 import { useState } from 'preact/hooks'
 import { callApi, type Page } from './client'
-import { type Change, ChangeButton, Changes, findDescription, requestOf, type Setting, SettingField, useDescriptions } from './config-change'
+import { type Change, ChangeButton, Changes, type Description, findDescription, type Setting, SettingHelp, useDescriptions } from './config-change'
 import { useData } from './data'
+import { plural } from './format'
 import { useHasRole } from './me'
 import { href, type Route, setQuery } from './route'
-import { ActionButton, ErrorMessage, Field, Input, PartialNote, Table, Tabs, Time } from './ui'
+import { ActionButton, ErrorMessage, Field, Input, Loading, PartialNote, Table, Tabs, text, Time } from './ui'
 
 interface Version {
   version: number
@@ -30,31 +31,30 @@ export function Configuration({ route }: { route: Route }) {
     setReloaded(result)
     return result.status === 'reloaded' ? 'Configuration reloaded.' : 'Some changes are not in effect.'
   }
-  const view = ['differing', 'changed', 'history'].find((name) => route.query.has(name)) ?? 'all'
   const descriptions = useDescriptions()
   const search = route.query.get('search') ?? ''
+  const view = ['differing', 'changed', 'history', 'advanced'].find((name) => route.query.has(name)) ?? (search ? 'advanced' : 'common')
   const words = search.toLowerCase().split(/\s+/)
-  const rows = data?.items
-    .filter((s) => (view === 'differing' ? s.differs : view === 'all' || s.changed))
-    .filter((s) => words.every((word) => [s.key, ...Object.values(s.values)].join(' ').toLowerCase().includes(word)))
-  const tabs = [['all', 'All settings'], ['changed', 'Changed from default'], ['history', 'History'], ['differing', 'Differences']].slice(0, data?.nodes.length === 1 ? 3 : 4)
-  const value = (s: Setting) => s.differs
-    ? data!.nodes.map((node) => <div key={node} class={s.scope === 'node' ? undefined : 'warn'}><small>{node}</small> {s.values[node] ?? '(not set)'}</div>)
-    : Object.values(s.values)[0]
-  const edit = (s: Setting) => {
-    if (s.read_only) return <small class="quiet">{s.scope === 'node' ? 'node setting' : 'set by the file'}</small>
-    const old = s.changed ? Object.values(s.values)[0] : ''
-    return (
-      <ChangeButton label="Edit…" title={`Edit ${s.key}`} request={(form) => requestOf(form, { [s.key]: old })}>
-        <SettingField name={s.key} value={old} description={findDescription(descriptions, s.key)} />
-        <small>Leave the value empty to use the default.</small>
-      </ChangeButton>
-    )
+  const rows = descriptions.length === 0 ? undefined : data?.items
+    .map((s) => ({ ...s, d: findDescription(descriptions, s.key) }))
+    .filter((s) => (view === 'common' ? s.d?.common : view === 'differing' ? s.differs : view === 'advanced' || s.changed))
+    .filter((s) => words.every((word) => [s.key, s.d?.label, s.d?.help, ...Object.values(s.values)].join(' ').toLowerCase().includes(word)))
+  const tabs = [['common', 'Common'], ['advanced', 'Advanced'], ['changed', 'Changed'], ['history', 'History'], ['differing', 'Differences']].slice(0, data?.nodes.length === 1 ? 4 : 5)
+  const list = (rows: DescribedSetting[]) => <ul class="setting-list">{rows.map((s) => <SettingRow key={s.key} s={s} nodes={data!.nodes} isCommon={view === 'common'} />)}</ul>
+  const settings = () => {
+    if (!rows) return <Loading />
+    if (rows.length === 0) return <div class="empty">{view === 'differing' && !search ? 'The nodes have the same settings.' : 'No settings match.'}</div>
+    if (view !== 'advanced' || search) return list(rows)
+    const sectionOf = (s: Setting) => s.key.split('.')[0]
+    return [...new Set(rows.map(sectionOf))].map((section) => {
+      const own = rows.filter((s) => sectionOf(s) === section), changed = own.filter((s) => s.changed).length
+      return <details key={section}><summary>{section} <small>{plural(own.length, 'setting')}{changed > 0 && `, ${changed} changed`}</small></summary>{list(own)}</details>
+    })
   }
   return (
     <>
       <div class="filters">
-        {hasRole('admin') && <Field label="Search names and values"><Input type="search" name="search" value={search} onInput={(e) => setQuery({ search: e.currentTarget.value })} /></Field>}
+        {hasRole('admin') && <Field label="Search all settings"><Input type="search" name="search" value={search} onInput={(e) => setQuery({ search: e.currentTarget.value })} /></Field>}
         {hasRole('operator') && <div class="actions"><ActionButton label="Reload configuration" run={reload} /></div>}
       </div>
       {reloaded && <ReloadResult result={reloaded} />}
@@ -63,20 +63,56 @@ export function Configuration({ route }: { route: Route }) {
       {!hasRole('admin') && <p class="quiet">Viewing the settings requires the admin role.</p>}
       {data && (
         <div class="configuration">
-          <Tabs label="Settings to show" current={view} items={tabs.map(([name, text]) => [name, text, href(['settings'], { [name]: name === 'all' ? '' : 'true', search })])} />
-          {view === 'history' ? <History /> : <Table
-            label="Settings" rows={rows} id={(s) => s.key}
-            empty={view === 'differing' && !search ? 'The nodes have the same settings.' : 'No settings match.'}
-            columns={[
-              { head: 'Setting', cell: (s) => <><span class={s.changed ? 'mono changed' : 'mono'}>{s.key.split(/(?<=[._])/).map((part) => <>{part}<wbr /></>)}</span>{s.changed && <> <small class="mark">changed</small></>}</> },
-              { head: 'Value', cell: (s) => <div class="mono">{value(s)}</div> },
-              { head: 'Default', wide: true, cell: (s) => <span class="mono quiet">{s.default}</span> },
-              { head: 'Actions', cell: edit },
-            ]}
-          />}
+          <Tabs label="Settings to show" current={view} items={tabs.map(([name, text]) => [name, text, href(['settings'], name === 'common' ? {} : { [name]: 'true', search })])} />
+          {view === 'history' ? <History /> : settings()}
         </div>
       )}
     </>
+  )
+}
+
+type DescribedSetting = Setting & { d?: Description }
+
+function SettingRow({ s, nodes, isCommon }: { s: DescribedSetting; nodes: string[]; isCommon: boolean }) {
+  const key = <span class="mono">{s.key.split(/(?<=[._])/).map((part) => <>{part}<wbr /></>)}</span>
+  const value = Object.values(s.values)[0]
+  return (
+    <li>
+      <div>
+        <p>{isCommon ? <><b>{s.d!.label}</b> <span class="quiet">{key}</span></> : key}{s.changed && <> <small class="mark">changed</small></>}</p>
+        {s.d && <small><SettingHelp d={s.d} /></small>}
+      </div>
+      <div class="mono">
+        {s.differs
+          ? nodes.map((node) => <div key={node} class={s.scope === 'node' ? undefined : 'warn'}><small>{node}</small> {s.values[node] ?? '(not set)'}</div>)
+          : value && value !== '[]' ? value : <span class="quiet">not set</span>}
+        {s.default && s.default !== '[]' && <small> default {s.default}</small>}
+      </div>
+      {s.read_only ? <small>{s.scope === 'node' ? 'node setting' : 'set by the file'}</small> : <EditButton s={s} />}
+    </li>
+  )
+}
+
+/** The button that changes one setting. An empty value stands for the default. */
+function EditButton({ s }: { s: DescribedSetting }) {
+  const { key, d } = s
+  const current = Object.values(s.values)[0], old = s.changed ? current : ''
+  const choices = d?.kind === 'true|false' ? ['true', 'false'] : d?.choices
+  const usual = s.changed ? s.default : current
+  const request = (form: FormData) => {
+    const value = text(form, 'value')
+    return value === old ? {} : value ? { set: { [key]: value } } : { unset: [key] }
+  }
+  return (
+    <ChangeButton label="Edit…" title={`Edit ${key}`} request={request}>
+      <Field label={d?.label ?? 'Value'} hint={d && <SettingHelp d={d} />}>
+        {choices
+          ? <select name="value"><option value="">Default{usual && ` (${usual})`}</option>{choices.map((c) => <option key={c} selected={c === old}>{c}</option>)}</select>
+          : <Input name="value" defaultValue={old} placeholder={usual} />}
+      </Field>
+      {!choices && <small>Leave the value empty to use the default.</small>}
+      {d && <details><summary>Reference</summary><p>{d.text} Accepted: {d.accepted}.</p></details>}
+    </ChangeButton>
   )
 }
 

@@ -11,10 +11,10 @@ import { href, type Route } from './route'
 import { ActionButton, Age, DialogButton, ErrorMessage, Figure, Figures, Head, Section, Table, Time } from './ui'
 
 /** The buttons that add, edit and remove a connector. Only an admin needs their code. */
-function ConnectorButtons({ name }: { name?: string }) {
-  const [loaded, setLoaded] = useState<typeof import('./config-change')>()
-  useEffect(() => { import('./config-change').then(setLoaded, () => {}) }, []) // the page reports an unreachable node
-  return loaded ? <loaded.ConnectorButtons name={name} /> : null
+function ConnectorButtons(props: { name?: string; to?: string }) {
+  const [loaded, setLoaded] = useState<typeof import('./connector-form')>()
+  useEffect(() => { import('./connector-form').then(setLoaded, () => {}) }, []) // the page reports an unreachable node
+  return loaded ? <loaded.ConnectorButtons {...props} /> : null
 }
 
 interface Connector {
@@ -91,7 +91,7 @@ export function ConnectorView({ route }: { route: Route }) {
   const { data: c, failure } = useData<Connector & { connections: Connection[]; out?: string[]; out_yaml?: string; in?: string[] }>(path, 2)
   return (
     <>
-      <Head title={name} trail={['Connectors', href(['connectors'])]}>{c && hasRole('operator') && <Actions c={c} path={path} />}{c && hasRole('admin') && <ConnectorButtons name={name} />}</Head>
+      <Head title={name} trail={['Connectors', href(['connectors'])]}>{c && hasRole('operator') && <Actions c={c} path={path} />}{c && hasRole('admin') && <ConnectorButtons name={name} to={c.to} />}</Head>
       <ErrorMessage failure={failure} />
       {c && (
         <>

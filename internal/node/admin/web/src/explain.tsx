@@ -178,7 +178,8 @@ const events: Record<string, string> = {
 
 const isError = (d: Decision) => /refused|denied|dropped/.test(d.event) || d.code >= 0x80
 
-export function TraceView({ id }: { id: string }) {
+export function TraceView({ route }: { route: Route }) {
+  const id = route.path[1]
   const hasRole = useHasRole()
   const { data: traces } = useList<Trace>('traces', 100, 3)
   const t = traces?.items.find((t) => String(t.id) === id)

@@ -142,7 +142,12 @@ export function useAction() {
   return { busy, failure, act }
 }
 
-type DialogProps = Children & { title: string; verb: string; typed?: string; danger?: boolean; run: (form: FormData) => Promise<string | undefined> }
+type DialogProps = Children & {
+  title: string; verb?: string; typed?: string; danger?: boolean; run?: (form: FormData) => Promise<string | undefined>
+  wide?: boolean
+  actions?: ComponentChildren // further buttons in the footer
+  explain?: (failure: Failure) => ComponentChildren // replaces the default error message
+}
 
 /** A button that opens a dialog. */
 export function DialogButton({ label, main, disabled, ...question }: DialogProps & { label: string; main?: boolean; disabled?: boolean }) {
@@ -157,9 +162,10 @@ export function DialogButton({ label, main, disabled, ...question }: DialogProps
 
 /**
  * A modal form. verb labels the submit button, and run performs the action and returns the message to announce, or undefined to keep the form open.
+ * Without them, the dialog has no submit button.
  * For destructive actions, set typed to the text that the user must enter to confirm.
  */
-export function Dialog({ title, verb, typed, danger, run, closed, children }: DialogProps & { closed: () => void }) {
+export function Dialog({ title, verb, typed, danger, run, wide, actions, explain, closed, children }: DialogProps & { closed: () => void }) {
   const dialog = useRef<HTMLDialogElement>(null)
   const [text, setText] = useState('')
   const { busy, failure, act } = useAction()
@@ -168,18 +174,19 @@ export function Dialog({ title, verb, typed, danger, run, closed, children }: Di
   const submit = async (e: SubmitEvent) => {
     e.preventDefault()
     const form = new FormData(e.currentTarget as HTMLFormElement)
-    if (await act(() => run(form))) dialog.current?.close()
+    if (run && await act(() => run(form))) dialog.current?.close()
   }
   return (
-    <dialog ref={dialog} aria-labelledby={id} onClose={closed}>
+    <dialog ref={dialog} class={wide ? 'large' : undefined} aria-labelledby={id} onClose={closed}>
       <form onSubmit={submit}>
         <h2 id={id}>{title}</h2>
         {children}
         {typed && <Field label={<>Type <b>{typed}</b> to confirm</>}><Input name="typed" value={text} onInput={(e) => setText(e.currentTarget.value)} /></Field>}
-        <ErrorMessage failure={failure} />
+        {failure && explain ? explain(failure) : <ErrorMessage failure={failure} />}
         <footer>
+          {actions}
           <button type="button" onClick={() => dialog.current?.close()}>Cancel</button>
-          <button class={danger ? 'danger' : 'main'} disabled={busy || (typed !== undefined && text !== typed)}>{verb}</button>
+          {verb && <button class={danger ? 'danger' : 'main'} disabled={busy || (typed !== undefined && text !== typed)}>{verb}</button>}
         </footer>
       </form>
     </dialog>
