@@ -4,7 +4,7 @@ import { useEffect, useRef, useState } from 'preact/hooks'
 import uPlot from 'uplot'
 import { withQuery } from './client'
 import { useData } from './data'
-import { bytes } from './format'
+import { bytes, wait } from './format'
 import { href, type Route } from './route'
 import { ErrorMessage, Tabs } from './ui'
 
@@ -49,18 +49,24 @@ export function useThemeVersion(): number {
 /** Returns the width that the longest label of a value axis needs, in pixels. */
 const axisWidth = (_: uPlot, labels: string[] | null) => Math.max(58, ...(labels ?? []).map((label) => 7 * label.length + 14))
 
+/** Returns the indexes of the values between two gaps, which no line would show. */
+function listIsolated(u: uPlot, series: number): number[] {
+  const values = Array.from(u.data[series])
+  return values.flatMap((v, i) => (v != null && values[i - 1] == null && values[i + 1] == null ? [i] : []))
+}
+
 function options(at: HTMLElement, lines: Line[], show: (n: number) => string, moved: (index?: number) => void): uPlot.Options {
   const line = colour(at, '--line'), quiet = colour(at, '--quiet'), accent = colour(at, '--accent'), second = colour(at, '--second')
   const font = '11px system-ui, sans-serif'
   return {
     width: at.clientWidth, height, legend: { show: false }, padding: [8, 16, null, 0],
     cursor: { y: false, drag: { x: false, y: false }, sync: { key: 'time' }, points: { size: 5 } },
-    scales: { y: { range: (_, __, most) => [0, Math.max(most * 1.08, 1)] } },
+    scales: { y: { range: (_, __, most) => [0, Math.max(most * 1.08, show === wait ? 0.1 : 1)] } },
     axes: [
       { stroke: quiet, font, size: 24, gap: 4, grid: { show: false }, ticks: { show: false }, space: 64, incrs: minutes.map((m) => m * 60), values: (_, at) => at.map((s) => (new Date(s * 1000).getHours() + new Date(s * 1000).getMinutes() ? hour : day).format(s * 1000)) },
       { stroke: quiet, font, size: axisWidth, gap: 6, grid: { stroke: line, width: 1 }, ticks: { show: false }, space: 34, ...(show === bytes && { incrs: powersOfTwo }), values: (_, at) => at.map(show) },
     ],
-    series: [{}, ...lines.map((_, i) => ({ stroke: i ? second : accent, width: 1.5, points: { show: false }, fill: i || lines.length > 1 ? undefined : accent.replace(/^rgb\((.*)\)$/, 'rgba($1, .08)') }))],
+    series: [{}, ...lines.map((_, i) => ({ stroke: i ? second : accent, width: 1.5, points: { show: false, size: 4, filter: listIsolated }, fill: i || lines.length > 1 ? undefined : accent.replace(/^rgb\((.*)\)$/, 'rgba($1, .08)') }))],
     hooks: { setCursor: [(u) => moved(u.cursor.idx ?? undefined)] },
   }
 }

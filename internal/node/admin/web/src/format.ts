@@ -22,7 +22,7 @@ export const rate = (n: number) => brief(n) + '/s'
 export const byteRate = (n: number) => bytes(n) + '/s'
 
 /** Formats a duration given in milliseconds. */
-export const wait = (ms: number) => (ms < 1000 ? `${brief(ms)} ms` : `${brief(ms / 1000)} s`)
+export const wait = (ms: number) => (ms < 1000 ? `${ms < 1 ? Number(ms.toPrecision(2)) : brief(ms)} ms` : `${brief(ms / 1000)} s`)
 
 /** Formats a duration given in seconds with its two largest units, such as "3 d 4 h". */
 export function duration(seconds: number): string {

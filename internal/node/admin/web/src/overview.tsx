@@ -70,7 +70,7 @@ export function OverviewPage({ route }: { route: Route }) {
       <Figures>
         <Figure name="Messages in" note={byteRate(o.rates.bytes_in)}><a href={href(['clients'], { view: 'busiest', node })} title="View the busiest clients">{rate(o.rates.messages_in)}</a></Figure>
         <Figure name="Messages out" note={byteRate(o.rates.bytes_out)}>{rate(o.rates.messages_out)}</Figure>
-        <Figure name="Delivery p99" note={`p50 ${wait(o.latency.delivery.p50)}`}>{wait(o.latency.delivery.p99)}</Figure>
+        <Figure name="Delivery p99" note={o.latency.delivery.p99 ? `p50 ${wait(o.latency.delivery.p50)}` : 'no deliveries'}>{o.latency.delivery.p99 ? wait(o.latency.delivery.p99) : '–'}</Figure>
         <Figure name="Clients" note={`${brief(o.sessions)} sessions`}><a href={href(['clients'])}>{brief(o.clients)}</a></Figure>
         <Figure name="Queue depth" note="in queues and groups"><a href={href([o.queues.count ? 'queues' : 'groups'])}>{brief(o.queues.messages)}</a></Figure>
         <Figure name="Memory" note={`heap ${bytes(o.memory.used)}, ${o.memory.limit ? `limit ${bytes(o.memory.limit)}` : 'no limit'}`}>{bytes(o.memory.resident || o.memory.used)}</Figure>
@@ -114,7 +114,8 @@ function MetricCharts({ route, now }: { route: Route; now?: Overview }) {
           <Chart title="Queue depth" span={span} show={brief} lines={[{ name: 'messages', values: s.queue_messages, now: now?.queues.messages }]} />
           {['Delivery', 'Ack', 'Disk'].map((name) => {
             const key = name.toLowerCase()
-            return <Chart title={`${name} latency`} span={span} show={wait} lines={['p99', 'p50'].map((p) => ({ name: p, values: s[`${key}_latency_${p}`], now: now?.latency[key][p] }))} />
+            // A latency of 0 means that nothing was measured.
+            return <Chart title={`${name} latency`} span={span} show={wait} lines={['p99', 'p50'].map((p) => ({ name: p, values: s[`${key}_latency_${p}`].map((ms) => ms || null), now: now?.latency[key][p] || null }))} />
           })}
           <Chart title="Memory" span={span} show={bytes} lines={[{ name: 'heap', values: s.memory_used, now: now?.memory.used }]} />
           <Chart title="Dropped and refused per second" span={span} show={brief} lines={[{ name: 'dropped', values: s.dropped, now: now?.rates.dropped }, { name: 'refused', values: s.refused, now: now?.rates.refused }]} />
