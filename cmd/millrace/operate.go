@@ -247,7 +247,8 @@ func timelineCommand() *cobra.Command {
 		Use: "timeline", Short: "List past alarms, node changes, settings changes and admin actions", Args: argRange(0, 0),
 		Long: `List what happened to the cluster, newest first: alarms that were raised or cleared, nodes that
 started, failed, joined or left, versions of the settings, and the actions of operators. The
-last two need the admin role.`,
+last two need the admin role. An outage shows its duration and, where known, the clients that
+were disconnected and the messages that were dropped.`,
 		Example: "  millrace timeline\n  millrace timeline --kind alarm -n 0 -o json",
 	}, func([]string) error {
 		v := url.Values{}
@@ -258,6 +259,9 @@ last two need the admin role.`,
 			text := e.Text
 			if e.Code != "" {
 				text = e.Code + ": " + text
+			}
+			if e.Impact != nil {
+				text += " (" + e.Impact.Text + ")"
 			}
 			return []string{formatLocalDate(e.Time, "-"), e.Kind, cmp.Or(e.Severity, "-"), cmp.Or(printable(strings.Join(e.Nodes, ",")), "-"), cmp.Or(printable(e.Subject), "-"), printable(text)}
 		})

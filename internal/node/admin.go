@@ -47,7 +47,9 @@ func (n *Node) adminOptions(cfg *config.Config) admin.Options {
 func (n *Node) serveAdmin(cfg *config.Config) {
 	var timeline *admin.Timeline
 	if n.admin != nil {
-		timeline = admin.OpenTimeline(n.store.Dir, n.name, Version, n.log)
+		timeline = admin.OpenTimeline(admin.TimelineOptions{
+			Dir: n.store.Dir, Node: n.name, Version: Version, Log: n.log, LastRunning: n.store.LastRunning, CountClients: n.listeners.CountConnections,
+		})
 		n.watchers.Go(func() { timeline.Run(n.watchCtx) })
 		n.store.Queues.OnBacklogDeleted(timeline.RecordDeletedBacklog)
 	}

@@ -103,7 +103,7 @@ func TestAlarmIsAMetricAndAnEvent(t *testing.T) {
 	}
 	timeline := func() (text string) {
 		for _, e := range r.items("/api/v1/timeline?limit=1") {
-			text += fmt.Sprintln(e["kind"], e["subject"], e["text"])
+			text += fmt.Sprintln(e["kind"], e["subject"], e["text"], e["impact"])
 		}
 		return text
 	}
@@ -111,11 +111,12 @@ func TestAlarmIsAMetricAndAnEvent(t *testing.T) {
 	r.want(201, "POST", "/api/v1/queues", `{"name":"jobs","settings":{"max_depth":1}}`)
 	r.want(201, "POST", "/api/v1/queues/jobs/messages", `{"payload":"x"}`)
 	awaitMetric(true)
+	expectIn(t, timeline(), "lasted at least", "no dropped messages counted")
 	r.want(200, "POST", "/api/v1/queues/jobs/purge", nil)
 	awaitMetric(false)
 	r.want(200, "POST", "/api/v1/user-import?generate=true", "username\nanna\n")
 	all := timeline()
-	for _, want := range []string{"alarm jobs cleared", "alarm jobs the queue holds 1", "POST queues queue=jobs", "mode=create users=anna", "started with version"} {
+	for _, want := range []string{"alarm jobs cleared", "alarm jobs the queue holds 1", "lasted about", "about 1 message dropped", "POST queues queue=jobs", "mode=create users=anna", "started with version"} {
 		if !strings.Contains(all, want) {
 			t.Errorf("no %q in the timeline:\n%s", want, all)
 		}

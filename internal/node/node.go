@@ -519,6 +519,7 @@ func (n *Node) Stop(ctx context.Context) error {
 	n.stop.Do(func() {
 		n.stopping.Store(true)
 		if n.listeners != nil {
+			n.parts.Timeline.BeginStop()
 			n.listeners.Close()
 		}
 		n.drainForStop(ctx)
@@ -530,7 +531,7 @@ func (n *Node) Stop(ctx context.Context) error {
 		n.tenants.Save(nil)
 		n.history.Load().Stop()
 		n.eraser.Stop()
-		n.store.Replicas.PrepareShutdown()
+		n.store.Replicas.PrepareShutdown(n.Err() == nil)
 		if n.routing != nil {
 			n.routing.Stop()
 		}

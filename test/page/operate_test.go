@@ -88,7 +88,7 @@ func (t *tab) saveScreenshots(name string) {
 		name, scheme string
 		width        int64
 	}{{"phone", "light", 390}, {"dark", "dark", 1280}, {"light", "light", 1280}} {
-		t.do(chromedp.EmulateViewport(view.width, 1100))
+		t.resizes(view.width)
 		evaluate[bool](t, `(document.documentElement.style.colorScheme = %q, dispatchEvent(new Event('theme')), new Promise((done) => setTimeout(done, 500, true)))`, view.scheme)
 		shot, err := chromedp.Run(t.ctx, chromedp.CaptureScreenshot())
 		if err == nil {
@@ -142,9 +142,12 @@ func TestClusterBehindLoadBalancer(t *testing.T) {
 	p.sees("n3 down since")
 	p.saveScreenshots("partial")
 	p.goes("/cluster")
-	p.sees("n3: the node is unreachable", "Node failures tolerated now")
+	p.sees("n3: the node was stopped", "Node failures tolerated now")
 	p.misses(".history")
 	p.saveScreenshots("node-down")
+	p.goes("/timeline")
+	p.sees("n3 stopped Down for at least", "dropped")
+	p.saveScreenshots("timeline-outage")
 	p.goes("/access/keys")
 	p.presses("New API key")
 	p.types("name", "late")

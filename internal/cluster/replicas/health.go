@@ -272,6 +272,15 @@ func (con *Controller) HasSlowDisk(node uint64) bool {
 	return con.o.Peers != nil && con.o.Peers.hasFlag(node, flagDiskSlow)
 }
 
+// HasStopped reports whether a peer has announced an orderly stop to this process, and has not
+// linked again since. The node must be part of a cluster.
+func (con *Controller) HasStopped(node uint64) bool {
+	x := con.o.Peers
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	return x.mu.stopped[node]
+}
+
 // UnavailableLogs returns the sorted names of the logs that have had no leader or no quorum for
 // about three seconds, as seen by this node. The caller must not modify the slice.
 func (con *Controller) UnavailableLogs() []string {

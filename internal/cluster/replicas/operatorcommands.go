@@ -159,8 +159,9 @@ const (
 )
 
 // PrepareShutdown ends this node's epoch, notifies its peers, and transfers the leadership of each
-// log to an in-sync replica where one exists. It takes at most several seconds.
-func (con *Controller) PrepareShutdown() {
+// log to an in-sync replica where one exists. It takes at most several seconds. isOrderly is
+// false if the node stops because of a fatal error.
+func (con *Controller) PrepareShutdown(isOrderly bool) {
 	x := con.o.Peers
 	if x == nil {
 		return
@@ -172,9 +173,13 @@ func (con *Controller) PrepareShutdown() {
 		case <-time.After(shutdownHandoverTimeout):
 		}
 	}
+	orderly := byte(0)
+	if isOrderly {
+		orderly = 1
+	}
 	for _, n := range x.Nodes() {
 		if n.Number != x.node {
-			x.post(n.Number, []byte{msgShutdown})
+			x.post(n.Number, []byte{msgShutdown, orderly})
 		}
 	}
 	var running sync.WaitGroup

@@ -56,6 +56,7 @@ type Peers struct {
 
 		distances map[uint64]NodeRoundTrip // latest measurement for each node
 		health    map[uint64]healthFlags   // of this node and of linked peers
+		stopped   map[uint64]bool          // see Controller.HasStopped
 		drained   []uint64                 // see catalog.Table.Drained
 
 		moveDelayedSince time.Time // see mustDelayMove; zero if no move is waiting
@@ -84,7 +85,7 @@ func NewPeers(node uint64, post func(node uint64, message []byte) bool, stops fu
 	x.mu.logs, x.mu.forwarded, x.mu.arrange = map[uint64]*ClusterLog{}, map[uint64]pendingProposal{}, map[*ClusterLog]bool{}
 	x.mu.queries, x.mu.links = map[uint64]pendingQuery{}, map[uint64]time.Time{}
 	x.mu.distances, x.mu.heard = map[uint64]NodeRoundTrip{}, map[uint64]time.Time{}
-	x.mu.health = map[uint64]healthFlags{}
+	x.mu.health, x.mu.stopped = map[uint64]healthFlags{}, map[uint64]bool{}
 	x.nodes.Store(new([]catalog.Node))
 	x.roundTrip = func(uint64) time.Duration { return 0 }
 	return x
@@ -149,7 +150,7 @@ const (
 	msgQuery           = 5  // request ID uvarint | group uvarint | query type u8 | arguments
 	msgAnswer          = 6  // request ID uvarint | JSON response
 	msgDismiss         = 7  // group uvarint | replica uvarint; the replica was removed
-	msgShutdown        = 8  // no body; the sender is stopping and must not be made leader
+	msgShutdown        = 8  // 1 if orderly u8; the sender is stopping and must not be made leader
 	msgCheckMembership = 9  // group uvarint | replica uvarint; an orphan's membership check
 	msgTimeRequest     = 10 // send time uvarint; requests a msgTimeReply
 	msgTimeReply       = 11 // send time copied from the request uvarint | responder's clock uvarint
@@ -222,6 +223,7 @@ func (peers *Peers) HandleMessage(node uint64, message []byte) {
 	case msgShutdown:
 		peers.mu.Lock()
 		delete(peers.mu.links, node) // treat the node as unlinked until it reconnects
+		peers.mu.stopped[node] = r.Byte() == 1
 		peers.mu.Unlock()
 	case msgQuery:
 		peers.answerQuery(node, &r)
@@ -241,6 +243,7 @@ func (peers *Peers) Linked(node uint64) {
 	now := time.Now()
 	peers.mu.Lock()
 	peers.mu.links[node], peers.mu.heard[node] = now, time.Time{}
+	delete(peers.mu.stopped, node)
 	peers.mu.Unlock()
 	time.AfterFunc(minStableLinkTime, func() { // the timer fires once, and its goroutine then exits
 		if since, up := peers.linkedSince(node); up && since.Equal(now) {

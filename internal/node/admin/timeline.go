@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/node/monitor"
@@ -26,6 +27,25 @@ type TimelineEvent struct {
 	Subject  string   `json:"subject,omitempty" doc:"The subject of the alarm, the node that changed, the caller who made the change, or the group whose backlog was deleted."`
 	Text     string   `json:"text"`
 	Nodes    []string `json:"nodes,omitempty" doc:"Nodes that recorded the event. Only set in a cluster."`
+	Impact   *Impact  `json:"impact,omitempty" doc:"Duration and effect of a node's failure or stop, or of an alarm."`
+
+	outage *monitor.Outage // the source of Impact, if this process measures it
+}
+
+// savedEvent is an event in the file.
+type savedEvent struct {
+	TimelineEvent
+	// Connected is the number of clients when the file was written. Only the last event has it.
+	Connected *int `json:"connected,omitempty"`
+}
+
+// TimelineOptions describes the node of a Timeline.
+type TimelineOptions struct {
+	Node, Version string
+	Dir           *datadir.Dir
+	Log           *slog.Logger
+	LastRunning   time.Time  // when the previous process was last known to run; may be zero
+	CountClients  func() int // must be safe for concurrent use
 }
 
 // The values of TimelineEvent.Kind.
@@ -34,10 +54,9 @@ const alarmEvent, nodeEvent, configEvent, adminEvent, backlogEvent = "alarm", "n
 // Timeline is one node's record of alarms, node changes and the actions of operators. It is safe
 // for concurrent use. The methods that add events do nothing on a nil Timeline.
 type Timeline struct {
-	node    string
-	dir     *datadir.Dir
-	log     *slog.Logger
-	changed chan struct{}
+	o             TimelineOptions
+	changed       chan struct{}
+	clientsAtStop atomic.Int64 // see BeginStop
 
 	mu sync.Mutex
 	// byKind gives each kind its own capacity. A source of many events displaces only its own.
@@ -49,27 +68,41 @@ const (
 	// storage. A crash loses the events since the last write.
 	timelineSaveInterval = time.Minute
 	maxEventText         = 500 // bytes
-	stoppedText          = "stopped"
+	startedText          = "started with version "
 )
 
-// OpenTimeline reads the record in dir, and adds the start of the node. It replaces a record that
-// it cannot read.
-func OpenTimeline(dir *datadir.Dir, node, version string, log *slog.Logger) *Timeline {
-	t := &Timeline{node: node, dir: dir, log: log, changed: make(chan struct{}, 1), byKind: map[string]*fairShareList[TimelineEvent]{}}
-	var events []TimelineEvent
-	if err := dir.ReadJSON(datadir.TimelineFile, &events); err != nil {
-		log.Warn("failed to read the timeline; starting a new one", "error", err)
+// OpenTimeline reads the record in the data directory, and adds the start of the node. It replaces
+// a record that it cannot read.
+func OpenTimeline(o TimelineOptions) *Timeline {
+	t := &Timeline{o: o, changed: make(chan struct{}, 1), byKind: map[string]*fairShareList[TimelineEvent]{}}
+	var events []savedEvent
+	if err := o.Dir.ReadJSON(datadir.TimelineFile, &events); err != nil {
+		o.Log.Warn("failed to read the timeline; starting a new one", "error", err)
 		events = nil
 	}
-	start := TimelineEvent{Kind: nodeEvent, Subject: node, Text: "started with version " + version}
-	if len(events) > 0 && !slices.ContainsFunc(events, func(e TimelineEvent) bool { return e.Text == stoppedText && e.Time == events[len(events)-1].Time }) {
-		start.Severity, start.Text = "warning", start.Text+", after a crash or a power failure"
+	start := TimelineEvent{Kind: nodeEvent, Subject: o.Node, Text: startedText + o.Version}
+	if len(events) > 0 {
+		last := events[len(events)-1]
+		lastTime, _ := time.Parse(time.RFC3339, last.Time) // formatted by Date
+		switch stop := slices.IndexFunc(events, func(e savedEvent) bool { return e.isOwnStop() && e.Time == last.Time }); {
+		case stop < 0:
+			start.Severity, start.Text = "warning", start.Text+", after a crash or a power failure"
+			start.Impact = &Impact{Seconds: toSeconds(min(time.Since(lastTime), time.Since(o.LastRunning))), Bound: atMost, Clients: last.Connected}
+		case events[stop].Impact != nil:
+			events[stop].Impact.Seconds, events[stop].Impact.Bound = toSeconds(time.Since(lastTime)), about
+		}
 	}
 	for _, e := range events {
-		t.add(e)
+		t.add(e.TimelineEvent)
 	}
 	t.add(start)
 	return t
+}
+
+// isOwnStop reports whether the event is the stop of the node that recorded it. The record of a
+// peer's stop has no exact count.
+func (e *TimelineEvent) isOwnStop() bool {
+	return e.Text == monitor.StoppedText && (e.Impact == nil || e.Impact.ExactClients)
 }
 
 func (t *Timeline) add(e TimelineEvent) {
@@ -98,15 +131,15 @@ func truncate(text string, size int) string {
 
 // Record adds a change that the monitor has seen. It also logs a change of an alarm.
 func (t *Timeline) Record(c monitor.Transition) {
-	e := TimelineEvent{Kind: alarmEvent, Code: c.Code, Severity: c.Severity, Subject: c.Subject, Text: c.Text}
+	e := TimelineEvent{Kind: alarmEvent, Code: c.Code, Severity: c.Severity, Subject: c.Subject, Text: c.Text, outage: c.Outage}
 	switch {
 	case t == nil:
 	case c.Code == "":
 		e.Kind = nodeEvent
 	case c.Severity == "":
-		t.log.Info("alarm cleared", "code", c.Code, "subject", c.Subject)
+		t.o.Log.Info("alarm cleared", "code", c.Code, "subject", c.Subject)
 	default:
-		t.log.Info("alarm raised", "code", c.Code, "severity", c.Severity, "subject", c.Subject, "text", c.Text)
+		t.o.Log.Info("alarm raised", "code", c.Code, "severity", c.Severity, "subject", c.Subject, "text", c.Text)
 	}
 	t.add(e)
 }
@@ -117,25 +150,46 @@ func (t *Timeline) RecordDeletedBacklog(group string, messages uint64) {
 	t.add(TimelineEvent{Kind: backlogEvent, Severity: "warning", Subject: group, Text: text})
 }
 
-// Run saves the record when it has changed. When ctx is done, it records the stop of the node.
-func (t *Timeline) Run(ctx context.Context) {
-	for ctx.Err() == nil {
-		select {
-		case <-t.changed:
-			t.save(t.events())
-			clock.Sleep(ctx, timelineSaveInterval)
-		case <-ctx.Done():
-		}
+// BeginStop counts the clients that the stop of the node is about to disconnect.
+func (t *Timeline) BeginStop() {
+	if t != nil {
+		t.clientsAtStop.Store(int64(t.o.CountClients()))
 	}
-	t.add(TimelineEvent{Kind: nodeEvent, Subject: t.node, Text: stoppedText})
-	t.save(t.events())
 }
 
-func (t *Timeline) save(events []TimelineEvent) {
-	text, _ := json.Marshal(events) // cannot fail: only strings
-	if err := t.dir.Write(datadir.TimelineFile, string(text)); err != nil {
-		t.log.Warn("failed to save the timeline", "error", err)
+// Run saves the record when it has changed, or when the number of clients has changed by more than
+// a tenth. When ctx is done, it records the stop of the node.
+func (t *Timeline) Run(ctx context.Context) {
+	for saved := 0; ctx.Err() == nil; {
+		select {
+		case <-t.changed:
+			saved = t.save()
+			clock.Sleep(ctx, timelineSaveInterval)
+		case <-time.After(timelineSaveInterval):
+		case <-ctx.Done():
+		}
+		if now := t.o.CountClients(); max(now-saved, saved-now) > saved/10 {
+			wake.Signal(t.changed)
+		}
 	}
+	impact := &Impact{Bound: atLeast, Clients: new(int(t.clientsAtStop.Load())), ExactClients: true}
+	t.add(TimelineEvent{Kind: nodeEvent, Subject: t.o.Node, Text: monitor.StoppedText, Impact: impact})
+	t.save()
+}
+
+// save writes the record, and returns the number of clients that it has stored with it.
+func (t *Timeline) save() (clients int) {
+	var all []savedEvent
+	for _, e := range t.events() {
+		all = append(all, savedEvent{TimelineEvent: e})
+	}
+	clients = t.o.CountClients()
+	all[len(all)-1].Connected = &clients // there is at least the start of the node
+	text, _ := json.Marshal(all)         // cannot fail: only strings and integers
+	if err := t.o.Dir.Write(datadir.TimelineFile, string(text)); err != nil {
+		t.o.Log.Warn("failed to save the timeline", "error", err)
+	}
+	return clients
 }
 
 // events returns the record, oldest first.
@@ -144,10 +198,15 @@ func (t *Timeline) events() (all []TimelineEvent) {
 		return nil
 	}
 	t.mu.Lock()
-	defer t.mu.Unlock()
 	for _, kind := range []string{adminEvent, alarmEvent, backlogEvent, nodeEvent} {
 		for _, e := range cmp.Or(t.byKind[kind], new(fairShareList[TimelineEvent])).list {
 			all = append(all, e.value)
+		}
+	}
+	t.mu.Unlock() // measuring an outage may lock a queue
+	for i, e := range all {
+		if e.outage != nil {
+			all[i].Impact = impactOf(e.outage.Effect())
 		}
 	}
 	sortOldestFirst(all)
@@ -184,7 +243,9 @@ func (a *api) listTimeline(ctx context.Context, in *struct {
 		return in.Kind != "" && e.Kind != in.Kind || !isAdmin && (e.Kind == configEvent || e.Kind == adminEvent)
 	})
 	page.Items, page.Missing = []TimelineEvent{}, missing
-	for _, e := range slices.Backward(mergeEvents(all)) {
+	all = mergeEvents(all)
+	describeImpacts(all)
+	for _, e := range slices.Backward(all) {
 		switch n := len(page.Items); {
 		case in.After != "" && e.Time >= in.After:
 		// The cursor is a timestamp, so a page must not end between events with the same time.
@@ -243,6 +304,7 @@ func mergeEvents(all []TimelineEvent) (merged []TimelineEvent) {
 			first, _ := time.Parse(time.RFC3339, merged[i].Time)
 			if now, _ := time.Parse(time.RFC3339, e.Time); now.Sub(first) <= mergeWindow {
 				merged[i].Nodes = slices.Sorted(slices.Values(append(e.Nodes, merged[i].Nodes...)))
+				merged[i].Impact = mergeImpacts(merged[i].Impact, e.Impact, e.Kind == alarmEvent && e.Subject != "")
 				continue
 			}
 		}

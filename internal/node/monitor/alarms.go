@@ -22,9 +22,10 @@ import (
 
 // alarms holds the active alarms and the state needed to detect new ones.
 type alarms struct {
-	active []Alarm
-	depths map[string][]uint64 // per-minute depths of growing queues, oldest first
-	minute int64               // the minute when depths was last updated
+	active  []Alarm
+	outages map[alarmKey]*Outage // of the active alarms
+	depths  map[string][]uint64  // per-minute depths of growing queues, oldest first
+	minute  int64                // the minute when depths was last updated
 	// backlogs holds the connected clients that had a backlog at the last measurement.
 	backlogs map[string]slowClient
 	// filling holds, by client ID, the offline sessions whose queue is near its limit. Each value
@@ -100,7 +101,7 @@ func (a *alarms) update(p *Sources, s *metrics.Sample, now int64) {
 			}
 		}
 	}
-	p.reportAlarmChanges(before, a.active)
+	a.reportChanges(p, before)
 }
 
 func (a *alarms) add(code, severity, subject, format string, args ...any) {
@@ -117,6 +118,8 @@ func (a *alarms) checkCluster(p *Sources) {
 	}
 	for _, n := range m.Nodes() {
 		switch trip := m.Mesh().RoundTrip(n.Number); {
+		case !m.Mesh().Up(n.Number) && p.Store.Replicas.HasStopped(n.Number):
+			a.add("node_down", "warning", n.Name, "the node was stopped")
 		case m.Mesh().IsFlapping(n.Number):
 			a.add("node_down", "critical", n.Name, "the links to the node keep failing; check the network, or raise cluster.failure_timeout if it stalls")
 		case !m.Mesh().Up(n.Number):
@@ -428,6 +431,7 @@ func (a *alarms) checkConnectors(all []connector.ConnectorStatus, now int64) {
 		for _, p := range c.Connections() {
 			if p.Sends && !p.Up && time.Since(p.Since) > connectorDownThreshold {
 				a.add("connector_waits", "warning", c.Name, "cannot exchange messages with %s (down for %s): %s", c.Address, time.Since(p.Since).Round(time.Second), p.Error)
+				a.active[len(a.active)-1].Since = now - time.Since(p.Since).Milliseconds()
 				break
 			}
 		}

@@ -3,6 +3,7 @@ package monitor
 import (
 	"maps"
 	"slices"
+	"time"
 )
 
 // Transition is the start or end of an alarm, or a change of a node of the cluster.
@@ -12,29 +13,44 @@ type Transition struct {
 	Severity string // "critical", "warning", or "" if the change is no problem
 	Subject  string
 	Text     string
+	Outage   *Outage // set if the change begins one
 }
 
-// reportAlarmChanges passes the differences between two lists of alarms to Sources.Record.
-func (s *Sources) reportAlarmChanges(before, after []Alarm) {
-	key := func(a Alarm) [3]string { return [3]string{a.Code, a.Severity, a.Subject} }
+// alarmKey identifies an alarm by its code, severity and subject.
+type alarmKey [3]string
+
+// reportChanges passes the differences between the previous and the active alarms to
+// Sources.Record.
+func (a *alarms) reportChanges(s *Sources, before []Alarm) {
+	key := func(x Alarm) alarmKey { return alarmKey{x.Code, x.Severity, x.Subject} }
 	visitMissing := func(list, from []Alarm, visit func(Alarm)) {
-		known := map[[3]string]bool{}
-		for _, a := range from {
-			known[key(a)] = true
+		known := map[alarmKey]bool{}
+		for _, x := range from {
+			known[key(x)] = true
 		}
-		for _, a := range list {
-			// Skip node_down, because reportNodeChanges reports the same event sooner.
-			if !known[key(a)] && a.Code != "node_down" {
-				known[key(a)] = true
-				visit(a)
+		for _, x := range list {
+			// Skip node_down, because nodeWatcher reports the same event sooner.
+			if !known[key(x)] && x.Code != "node_down" {
+				known[key(x)] = true
+				visit(x)
 			}
 		}
 	}
-	visitMissing(before, after, func(a Alarm) { s.Record(Transition{Code: a.Code, Subject: a.Subject, Text: "cleared"}) })
-	visitMissing(after, before, func(a Alarm) { s.Record(Transition{a.Code, a.Severity, a.Subject, a.Text}) })
+	if a.outages == nil {
+		a.outages = map[alarmKey]*Outage{}
+	}
+	visitMissing(before, a.active, func(x Alarm) {
+		a.outages[key(x)].end()
+		delete(a.outages, key(x))
+		s.Record(Transition{Code: x.Code, Subject: x.Subject, Text: "cleared"})
+	})
+	visitMissing(a.active, before, func(x Alarm) {
+		a.outages[key(x)] = s.beginOutage(&x)
+		s.Record(Transition{x.Code, x.Severity, x.Subject, x.Text, a.outages[key(x)]})
+	})
 }
 
-// nodeState is what reportNodeChanges compares.
+// nodeState is what a nodeWatcher compares.
 type nodeState struct {
 	name            string
 	isUp, isDrained bool
@@ -53,31 +69,65 @@ func (s *Sources) readNodes() map[uint64]nodeState {
 	return nodes
 }
 
-// reportNodeChanges passes the differences between two results of readNodes to Sources.Record.
-func (s *Sources) reportNodeChanges(before, after map[uint64]nodeState) {
-	record := func(n nodeState, severity, text string) {
-		s.Record(Transition{Severity: severity, Subject: n.name, Text: text})
-	}
+// StoppedText is the text of a node's orderly stop.
+const StoppedText = "stopped"
+
+// A nodeWatcher reports the changes of the cluster's nodes. Monitor.Run owns it.
+type nodeWatcher struct {
+	m       *Monitor
+	nodes   map[uint64]nodeState
+	dropped uint64             // this node's drops when nodes was read
+	outages map[uint64]*Outage // of the nodes that are down
+}
+
+func (m *Monitor) newNodeWatcher() *nodeWatcher {
+	return &nodeWatcher{m, m.sources.readNodes(), m.sources.Broker.Drops().Total(), map[uint64]*Outage{}}
+}
+
+// check passes the changes since the previous call to Sources.Record.
+func (w *nodeWatcher) check() {
+	s := &w.m.sources
+	before, droppedBefore := w.nodes, w.dropped
+	w.dropped, w.nodes = s.Broker.Drops().Total(), s.readNodes()
+	record := func(n nodeState, text string) { s.Record(Transition{Subject: n.name, Text: text}) }
 	for _, number := range slices.Sorted(maps.Keys(before)) {
-		if _, remains := after[number]; !remains {
-			record(before[number], "", "was removed from the cluster")
+		if _, remains := w.nodes[number]; !remains {
+			w.endOutage(number)
+			record(before[number], "was removed from the cluster")
 		}
 	}
-	for _, number := range slices.Sorted(maps.Keys(after)) {
-		n := after[number]
+	for _, number := range slices.Sorted(maps.Keys(w.nodes)) {
+		n := w.nodes[number]
 		old, isKnown := before[number]
 		switch {
 		case !isKnown:
-			record(n, "", "joined the cluster with a new data directory")
+			record(n, "joined the cluster with a new data directory")
 		case old.isUp && !n.isUp:
-			record(n, "critical", "became unreachable")
+			w.outages[number] = &Outage{began: time.Now(), countDrops: s.Broker.Drops().Total, droppedBefore: droppedBefore}
+			down := Transition{Severity: "critical", Subject: n.name, Text: "became unreachable", Outage: w.outages[number]}
+			if s.Store.Replicas.HasStopped(number) {
+				down.Severity, down.Text = "", StoppedText
+			}
+			s.Record(down)
 		case !old.isUp && n.isUp:
-			record(n, "", "became reachable")
+			w.endOutage(number)
+			record(n, "became reachable")
+		}
+		// A lost link disconnects no clients, unless the cluster declares the node dead.
+		if o := w.outages[number]; o != nil && !s.Store.Replicas.IsAlive(number) {
+			if count, isKnown := w.m.collected.takeConnections(n.name); isKnown {
+				o.setClients(count)
+			}
 		}
 		if n.isDrained && !old.isDrained {
-			record(n, "", "was drained")
+			record(n, "was drained")
 		} else if old.isDrained && !n.isDrained {
-			record(n, "", "was undrained")
+			record(n, "was undrained")
 		}
 	}
+}
+
+func (w *nodeWatcher) endOutage(node uint64) {
+	w.outages[node].end()
+	delete(w.outages, node)
 }

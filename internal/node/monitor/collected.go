@@ -22,6 +22,9 @@ type Measurement struct {
 	// keeps no time series.
 	Values []float64
 	Queues map[string]QueueCounters // by queue name
+	// Connections is the number of open connections of the listeners. It is nil for an earlier
+	// version.
+	Connections *int
 }
 
 // QueueCounters holds one node's share of the counters of a queue.
@@ -41,7 +44,7 @@ var queueSeriesNames = [...]string{"depth", "messages_in", "messages_out", "rece
 
 // Measurement returns this node's current Measurement.
 func (m *Monitor) Measurement() *Measurement {
-	x := &Measurement{Queues: map[string]QueueCounters{}}
+	x := &Measurement{Queues: map[string]QueueCounters{}, Connections: new(m.sources.Listeners.CountConnections())}
 	received := map[string]int64{}
 	for _, s := range m.sources.Connectors.Status() {
 		received[connector.QueueOf(s.Name)] = s.Received
@@ -134,6 +137,18 @@ type collectedSeries struct {
 	mu     sync.Mutex
 	peers  map[string]*metrics.TimeSeries // by node name; guarded by mu, like queues
 	queues map[string]queueSeries
+	// connections has the last Measurement.Connections of each node.
+	connections map[string]int
+}
+
+// takeConnections returns the last reported connection count of a node. It deletes the count, so
+// that a later outage does not count the same clients.
+func (c *collectedSeries) takeConnections(node string) (count int, isKnown bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	count, isKnown = c.connections[node]
+	delete(c.connections, node)
+	return count, isKnown
 }
 
 // queueSeries holds the time series of a queue, and the counters of its last point.
@@ -154,10 +169,14 @@ func (c *collectedSeries) record(now int64, self string, nodes map[string]*Measu
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.peers == nil {
-		c.peers, c.queues = map[string]*metrics.TimeSeries{}, map[string]queueSeries{}
+		c.peers, c.queues, c.connections = map[string]*metrics.TimeSeries{}, map[string]queueSeries{}, map[string]int{}
 	}
 	maps.DeleteFunc(c.peers, func(name string, _ *metrics.TimeSeries) bool { _, exists := nodes[name]; return !exists })
+	maps.DeleteFunc(c.connections, func(name string, _ int) bool { _, exists := nodes[name]; return !exists })
 	for name, x := range nodes {
+		if x != nil && x.Connections != nil {
+			c.connections[name] = *x.Connections
+		}
 		switch {
 		case name == self:
 		case x != nil && len(x.Values) == len(seriesNames):

@@ -106,7 +106,7 @@ func (m *Monitor) Run(stop <-chan struct{}) {
 	defer probe.Stop()
 	defer measure.Stop()
 	defer m.clock.SlowWhenIdle(probe, time.Second)()
-	nodes := m.sources.readNodes()
+	nodes := m.newNodeWatcher()
 	var probes []time.Duration
 	var turns [60]time.Duration // the longest turn of each second, newest first
 	for probed, first := time.Now(), true; ; {
@@ -114,9 +114,7 @@ func (m *Monitor) Run(stop <-chan struct{}) {
 		case <-stop:
 			return
 		case now := <-probe.C:
-			previous := nodes
-			nodes = m.sources.readNodes()
-			m.sources.reportNodeChanges(previous, nodes)
+			nodes.check()
 			probes = append(probes, m.measureLoops(stop))
 			seconds := min(max(1, int(now.Sub(probed).Round(time.Second)/time.Second)), len(turns))
 			copy(turns[seconds:], turns[:])

@@ -22,8 +22,9 @@ type clockFileWriter struct {
 }
 
 // continueTime resumes the clock from the time saved in the data directory. The argument rejoins is
-// true if the node is restarting as a member of a multi-node cluster.
-func continueTime(c *clock.Clock, dir *datadir.Dir, log *slog.Logger, rejoins bool) {
+// true if the node is restarting as a member of a multi-node cluster. It returns the date of the
+// saved time, or the zero time.
+func continueTime(c *clock.Clock, dir *datadir.Dir, log *slog.Logger, rejoins bool) (saved time.Time) {
 	var m clock.SavedTime
 	if err := dir.ReadJSON(datadir.ClockFile, &m); err != nil {
 		log.Warn("failed to read the clock value saved in the data directory; using the system clock", "error", err)
@@ -34,6 +35,10 @@ func continueTime(c *clock.Clock, dir *datadir.Dir, log *slog.Logger, rejoins bo
 	} else if m.Node != 0 { // without a saved time, keep the time received when joining
 		c.Continue(m)
 	}
+	if m.Date != 0 {
+		saved = time.UnixMilli(m.Date)
+	}
+	return saved
 }
 
 // startClockWriter starts a goroutine that saves the node's time until stop is called. It must not

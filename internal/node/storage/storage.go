@@ -51,6 +51,10 @@ type Options struct {
 // Storage is the persistent state of a node. Its exported fields do not change after Open, and its
 // methods are safe for concurrent use.
 type Storage struct {
+	// LastRunning is when the previous process last saved its clock, which it does every ten
+	// minutes. It is the zero time in a new data directory.
+	LastRunning time.Time
+
 	Dir      *datadir.Dir
 	WAL      *wal.Log
 	Member   *membership.LocalMember
@@ -108,7 +112,7 @@ func open(ctx context.Context, o *Options, hasForeignContact bool) (*Storage, er
 	if mesh := s.Member.Mesh(); mesh != nil && s.Sessions != nil && !s.Sessions.StatusesOnly {
 		s.Sessions.Owners = ownership.New(log, s.Sessions.Tables, s.Member.ID().Node, mesh.Connect)
 	}
-	continueTime(o.Clock, s.Dir, log, s.Member.Rejoins())
+	s.LastRunning = continueTime(o.Clock, s.Dir, log, s.Member.Rejoins())
 	if err := s.openLogs(ctx, o); err != nil {
 		s.fail(err)
 		return nil, errors.Join(err, s.Close())

@@ -264,3 +264,11 @@ func (s *Set) Close() {
 		l.net.Close()
 	}
 }
+
+// CountConnections returns the number of open connections of all listeners.
+func (s *Set) CountConnections() (n int) {
+	for _, l := range s.Listeners() {
+		n += l.Connections()
+	}
+	return n
+}

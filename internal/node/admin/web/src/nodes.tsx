@@ -49,7 +49,7 @@ export function NodeLoad({ o }: { o: Overview }) {
   const state = (name: string) => {
     const n = find(name), alarm = o.alarms.find((a) => a.code === 'node_down' && a.subject === name)
     if (n) return n.ready ? 'up' : <span class="warn">not ready</span>
-    return <b class="bad">{alarm ? <>down since <Time at={alarm.since} /></> : 'no response'}</b>
+    return <b class={alarm?.severity === 'warning' ? 'warn' : 'bad'}>{alarm ? <>down since <Time at={alarm.since} /></> : 'no response'}</b>
   }
   return (
     <Section title="Nodes">

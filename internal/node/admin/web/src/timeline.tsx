@@ -2,6 +2,7 @@
 import { alarmLink } from './alarms'
 import { withQuery } from './client'
 import { useList } from './data'
+import { sentence } from './format'
 import { useHasRole } from './me'
 import { Pagination } from './queues'
 import { href, type Route, setQuery } from './route'
@@ -15,6 +16,7 @@ interface TimelineEvent {
   subject?: string
   text: string
   nodes?: string[]
+  impact?: { text: string }
 }
 
 const kinds: Record<string, string> = { alarm: 'Alarm', node: 'Node', backlog: 'Deleted backlog', config: 'Settings', admin: 'Admin action' }
@@ -27,7 +29,7 @@ function linkOf(e: TimelineEvent): string | undefined {
 function Description({ e }: { e: TimelineEvent }) {
   const to = linkOf(e)
   const text = e.code && !e.severity ? `alarm ${e.code} cleared` : e.text
-  return <>{e.subject && <>{to ? <a class="within" href={to}>{e.subject}</a> : <b>{e.subject}</b>}{e.code ? ': ' : ' '}</>}<span class={e.kind === 'admin' ? 'mono' : undefined}>{text}</span></>
+  return <>{e.subject && <>{to ? <a class="within" href={to}>{e.subject}</a> : <b>{e.subject}</b>}{e.code ? ': ' : ' '}</>}<span class={e.kind === 'admin' ? 'mono' : undefined}>{text}</span>{e.impact && <p class="quiet">{sentence(e.impact.text)}</p>}</>
 }
 
 export function Timeline({ route }: { route: Route }) {
