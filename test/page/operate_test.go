@@ -109,7 +109,7 @@ func TestClusterBehindLoadBalancer(t *testing.T) {
 	}
 	p := open(t, url, "/")
 	p.signInWithToken(adminToken)
-	p.sees("125", "n1", "n2", "n3", "changes that were never applied")
+	p.sees("125", "n1", "n2", "n3", "edits that are not in effect")
 	p.saveScreenshots("overview")
 
 	p.goes("/clients")
