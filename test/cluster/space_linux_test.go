@@ -436,3 +436,17 @@ func (no *nodes) measureDirectories() (largest int64) {
 	}
 	return largest
 }
+
+// A backup on full disks fails with the real reason, although the logs cannot confirm their state.
+func TestBackupNamesTheFullDisk(t *testing.T) {
+	tier.SkipInGate(t, "fills file systems")
+	need.Root(t, "mount a file system")
+	f := startFilling(t, 3, "queue", "purge")
+	f.fill()
+	time.Sleep(5 * time.Second) // until the logs count as unavailable
+	for _, address := range f.admin[:3] {
+		if _, text, err := request(within(t), http.MethodPost, "http://"+address+"/api/v1/backup", ""); !strings.Contains(string(text), "free up space") {
+			t.Errorf("the response is %.200q, with the error %v", text, err)
+		}
+	}
+}

@@ -55,6 +55,10 @@ func (s *Storage) Backup(ctx context.Context, w io.Writer, o BackupOptions) erro
 		return ErrBackupRunning
 	}
 	defer s.backup.Unlock()
+	// Check this first, because a full disk also keeps the replicas from catching up.
+	if s.WAL.Full() {
+		return ErrBackupFull
+	}
 	lacks, unconfirmed, err := s.awaitCatchUp(ctx)
 	if errors.Is(err, replicas.ErrPartial) && o.Partial {
 		err = nil
