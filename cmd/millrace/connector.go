@@ -130,7 +130,7 @@ func connectorPauseCommand(pause bool) *cobra.Command {
 	verb, done, short := "resume", "resumed", "Resume a paused connector"
 	if pause {
 		verb = "pause"
-		done = "is paused; a restart can resume it unless you set paused: true"
+		done = "is paused until you resume it"
 		short = "Pause a connector; outgoing messages stay queued"
 	}
 	return q.bind(&cobra.Command{
