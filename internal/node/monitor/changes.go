@@ -81,14 +81,14 @@ type nodeWatcher struct {
 }
 
 func (m *Monitor) newNodeWatcher() *nodeWatcher {
-	return &nodeWatcher{m, m.sources.readNodes(), m.sources.Broker.Drops().Total(), map[uint64]*Outage{}}
+	return &nodeWatcher{m, m.sources.readNodes(), m.sources.Broker.Drops().Unintended(), map[uint64]*Outage{}}
 }
 
 // check passes the changes since the previous call to Sources.Record.
 func (w *nodeWatcher) check() {
 	s := &w.m.sources
 	before, droppedBefore := w.nodes, w.dropped
-	w.dropped, w.nodes = s.Broker.Drops().Total(), s.readNodes()
+	w.dropped, w.nodes = s.Broker.Drops().Unintended(), s.readNodes()
 	record := func(n nodeState, text string) { s.Record(Transition{Subject: n.name, Text: text}) }
 	for _, number := range slices.Sorted(maps.Keys(before)) {
 		if _, remains := w.nodes[number]; !remains {
@@ -103,7 +103,7 @@ func (w *nodeWatcher) check() {
 		case !isKnown:
 			record(n, "joined the cluster with a new data directory")
 		case old.isUp && !n.isUp:
-			w.outages[number] = &Outage{began: time.Now(), countDrops: s.Broker.Drops().Total, droppedBefore: droppedBefore}
+			w.outages[number] = &Outage{began: time.Now(), countDrops: s.Broker.Drops().Unintended, droppedBefore: droppedBefore}
 			down := Transition{Severity: "critical", Subject: n.name, Text: "became unreachable", Outage: w.outages[number]}
 			if s.Store.Replicas.HasStopped(number) {
 				down.Severity, down.Text = "", StoppedText

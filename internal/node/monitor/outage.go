@@ -71,7 +71,7 @@ func (s *Sources) beginOutage(a *Alarm) *Outage {
 		o.countDrops = func() uint64 { return s.countQueueDrops(a.Subject) }
 	case "no_quorum", "disk_full", "disk_failed", "memory":
 		if a.Subject == "" {
-			o.countDrops = s.Broker.Drops().Total
+			o.countDrops = s.Broker.Drops().Unintended
 		}
 	}
 	if o.countDrops != nil {

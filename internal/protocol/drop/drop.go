@@ -122,3 +122,13 @@ func (r *Reporter) Total() (n uint64) {
 	}
 	return n
 }
+
+// Unintended is like Total, but omits the messages that an operator has purged.
+func (r *Reporter) Unintended() (n uint64) {
+	for reason := range Reasons {
+		if reason != QueuePurged && reason != SessionPurged {
+			n += r.Count(reason)
+		}
+	}
+	return n
+}
