@@ -184,7 +184,7 @@ func (h *webhookClient) doAt(ctx context.Context, address config.URL, method str
 	if response.status/100 != 2 || h.c.o.Format != "" {
 		start, _ := io.ReadAll(io.LimitReader(answer.Body, 200))
 		response.excerpt = strings.Join(strings.Fields(strings.ToValidUTF8(string(start), "")), " ")
-		if h.c.isDraft && h.isEchoed(response.excerpt, r.URL) {
+		if h.isEchoed(response.excerpt, r.URL) {
 			response.excerpt = secrets.Hidden
 		}
 		response.isWebPage = strings.HasPrefix(http.DetectContentType(start), "text/html")
@@ -201,6 +201,14 @@ func (h *webhookClient) isEchoed(excerpt string, u *url.URL) bool {
 	const compared = 6
 	password, _ := u.User.Password()
 	values := []string{u.Path, u.RawQuery, password}
+	// A token in the URL can also be quoted alone. Shorter parts are names, such as a database's,
+	// and the errors that quote those are needed to fix the URL.
+	const minToken = 16
+	for part := range strings.FieldsFuncSeq(u.Path+"?"+u.RawQuery, func(r rune) bool { return strings.ContainsRune("/?&=", r) }) {
+		if len(part) >= minToken {
+			values = append(values, part)
+		}
+	}
 	for name := range h.header {
 		if words := strings.Fields(h.header.Get(name)); name != "User-Agent" && len(words) > 0 {
 			values = append(values, words[len(words)-1]) // without a scheme such as Bearer

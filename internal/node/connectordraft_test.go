@@ -5,6 +5,7 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"os"
+	"path"
 	"path/filepath"
 	"strings"
 	"sync/atomic"
@@ -123,4 +124,27 @@ func TestDraftErrorsNameTheFix(t *testing.T) {
 		expectIn(t, r.want(200, "POST", draftPath, draftOf("url="+url, "out=#", "timeout=2s"), "succeeded=false")["text"], want)
 	}
 	expectIn(t, r.want(400, "POST", draftPath, draftOf("url="+plain, "out=#", "secret_file="+filepath.Join(dir, "empty"))), "the first line is empty")
+}
+
+// An endpoint's error page can quote the request. Viewers see that page, and must not see secrets.
+func TestEchoedSecretsAreHidden(t *testing.T) {
+	const secret = "0123456789abcdefghij"
+	for name, quote := range map[string]func(*http.Request) string{
+		"path":    func(r *http.Request) string { return r.URL.Path },
+		"segment": func(r *http.Request) string { return path.Base(r.URL.Path) },
+		"query":   func(r *http.Request) string { return r.URL.Query().Get("key") },
+		"header":  func(r *http.Request) string { return r.Header.Get("Authorization") },
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+				http.Error(w, "unknown: "+quote(r), http.StatusUnauthorized)
+			}))
+			defer s.Close()
+			r := adminNode(t, nil)
+			r.want(200, "POST", "/api/v1/config", draftOf("url="+s.URL+"/hooks/p"+secret+"?key=q"+secret, "out=#", "headers=Authorization: Bearer h"+secret))
+			if text := fmt.Sprint(r.want(409, "POST", "/api/v1/connectors/c/try", nil)); strings.Contains(text, secret) || !strings.Contains(text, "401") {
+				t.Errorf("the response is %s", text)
+			}
+		})
+	}
 }
