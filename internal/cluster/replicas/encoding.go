@@ -18,13 +18,13 @@ var wireErrors = [...]error{
 	replog.ErrUnknown, replog.ErrNotLeader, replog.ErrBusy, replog.ErrFull, replog.ErrTooFewInSync, replog.ErrTooLarge, replog.ErrStopped,
 	partition.ErrFull, partition.ErrFilter, partition.ErrNoGroup, partition.ErrTooManyGroups, partition.ErrMalformed, partition.ErrUnknown, partition.ErrTooLarge,
 	catalog.ErrExists, catalog.ErrNotFound, catalog.ErrPartitions, catalog.ErrTooMany, catalog.ErrName, catalog.ErrReplicas, catalog.ErrCommand, partition.ErrGroupInUse, catalog.ErrNoNode, catalog.ErrLastNode, catalog.ErrTooManyMade,
-	catalog.ErrOutdated, catalog.ErrNodeTooOld, catalog.ErrDrained, catalog.ErrNoReplica, catalog.ErrNoPartition,
+	catalog.ErrOutdated, catalog.ErrNodeTooOld, catalog.ErrDrained, catalog.ErrNoReplica, catalog.ErrNoPartition, catalog.ErrTooManyBacklogs, catalog.ErrDeclared,
 }
 
 // baseWireErrors is the number of wireErrors that every supported version knows. An error with a
 // higher index is sent together with its text, so that a node with an earlier version can still
 // report it.
-const baseWireErrors = 31
+const baseWireErrors = 33
 
 // remoteError is an error received from another node.
 type remoteError struct {

@@ -2,7 +2,10 @@ package replicas
 
 import (
 	"errors"
+	"os"
+	"path/filepath"
 	"reflect"
+	"regexp"
 	"slices"
 	"testing"
 
@@ -62,5 +65,22 @@ func TestErrExistsCarriesQueueID(t *testing.T) {
 	o := r.outcome()
 	if got := ResultOf(&o); !errors.Is(got.Err, catalog.ErrExists) || got.Value != commands[0].Result.Value || got.Value == 0 {
 		t.Errorf("%+v, and the first one was %+v", got, commands[0].Result)
+	}
+}
+
+// A command can fail on another node than the one that proposed it. An error that lost its identity
+// on the way would look like an outage, which closes the client's connection.
+func TestCatalogErrorsKeepTheirIdentity(t *testing.T) {
+	files, _ := filepath.Glob("../catalog/*.go") // the pattern is valid
+	for _, file := range files {
+		source, err := os.ReadFile(file)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, m := range regexp.MustCompile(`\b(Err\w+) += errors.New\("(.*)"\)`).FindAllStringSubmatch(string(source), -1) {
+			if !slices.ContainsFunc(wireErrors[1:], func(err error) bool { return err.Error() == m[2] }) {
+				t.Errorf("add catalog.%s to wireErrors", m[1])
+			}
+		}
 	}
 }
