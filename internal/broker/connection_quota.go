@@ -161,6 +161,21 @@ func (c *Connection) QueueCreator(owner tenant.ID, allowAnonymous bool) (by queu
 	return by
 }
 
+// BacklogCreator is like Connection.QueueCreator, for the backlog of a subscription that a session
+// already has. If the client is offline, only the quota of the backlog's tenant applies. The caller
+// must hold c.mu, and must run on the event loop of the client's connection, if it has one.
+func (b *Broker) BacklogCreator(c *Client, owner tenant.ID) queues.AutoCreator {
+	if c.activeConn != nil {
+		return c.activeConn.QueueCreator(owner, true)
+	}
+	if owner != "" && !b.o.Quotas.Empty() {
+		if q := b.o.Quotas.TrafficOf(owner); q != nil {
+			return queues.AutoCreator{Name: "tenant " + string(owner), Max: q.MaxTenantQueues, MaxBytes: q.MaxTenantQueueBytes}
+		}
+	}
+	return queues.AutoCreator{}
+}
+
 // RecordQueueCreateFailure is called when a queue could not be created automatically. If the
 // client's quota was the cause, it counts the failure in that quota's statistics.
 func (c *Connection) RecordQueueCreateFailure(why error) {

@@ -5,6 +5,7 @@ import (
 	"net/http"
 	"slices"
 	"strconv"
+	"strings"
 	"testing"
 	"time"
 
@@ -286,6 +287,24 @@ func TestBacklogNeedsARuleForItsWholeFilter(t *testing.T) {
 		if code := step.client.Await(wire.SUBACK).Codes[0]; code != step.want {
 			t.Errorf("%s with QoS %d gets %#x, want %#x", step.filter, step.qos, code, step.want)
 		}
+	}
+}
+
+// A session that is resumed in the middle of its SUBSCRIBE gets a backlog only within its quota.
+func TestResumedSessionKeepsTheBacklogQuota(t *testing.T) {
+	no := standalone(t, "quotas.all.anonymous=true", "quotas.all.user.max_queues=1")
+	groupRig{no, t, "first"}.join(0, "worker", 1, 3600, 10)
+	for i := range 10 {
+		connect := wire.Connect{ClientID: fmt.Sprint("worker", i), Props: []wire.Prop{wire.Num(wire.SessionExpiry, 3600)}}
+		c, resumed := wire.Dial(t, wire.TCP, no.addr(0), wire.V5, "first"), wire.Dial(t, wire.TCP, no.addr(0), wire.V5, "resumed")
+		c.Join(connect)
+		c.Write(wire.Subscribe(wire.V5, c.ID(), []wire.Sub{{Filter: fmt.Sprint("$share/extra", i, "/jobs"), Options: 1}}))
+		resumed.Join(connect)
+		resumed.Quiet()
+	}
+	_, text, err := request(within(t), http.MethodGet, "http://"+no.admin[0]+"/metrics", "")
+	if n := strings.Count(string(text), "\nmillrace_shared_backlog_depth{"); n != 1 {
+		t.Errorf("%d groups have a backlog, want 1 (%v)", n, err)
 	}
 }
 

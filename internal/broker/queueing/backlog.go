@@ -130,21 +130,26 @@ func (s *pendingSubscribe) finishMember(j *pendingQueueFilter) error {
 }
 
 // ensureBacklog creates the backlog that an existing subscription needs, if it is missing. That
-// happens after an import or an interrupted SUBSCRIBE. The caller must hold the client's mutex.
+// happens after an import or an interrupted SUBSCRIBE. If a quota refuses the backlog, the next
+// attempt is at the client's next CONNECT. The caller must hold the client's mutex.
 func (q *Queues) ensureBacklog(cs *consumer) {
-	if cs.isCreating || !cs.client.NeedsBacklog(cs.sub) || q.set.FindBacklog(cs.sub.Filter) != nil {
+	if cs.isCreating || cs.isOverQuota || !cs.client.NeedsBacklog(cs.sub) || q.set.FindBacklog(cs.sub.Filter) != nil {
 		return
 	}
 	cs.isCreating = true
+	by := q.b.BacklogCreator(cs.client, catalog.TenantOfBacklog(cs.sub.Filter))
 	go func() { // exits within the timeout of JoinBacklog
-		err := q.set.JoinBacklog(cs.member, true, queues.AutoCreator{})
+		err := q.set.JoinBacklog(cs.member, true, by)
+		isOverQuota := errors.Is(err, catalog.ErrTooManyBacklogs)
 		if err != nil && !errors.Is(err, queues.ErrStopped) {
 			q.o.Log.Warn("failed to create the backlog of a shared subscription", "client", cs.client.ID(), "filter", cs.member.Queue.Name, "error", err)
-			(&rejoiningConsumer{all: q, cs: cs}).retryLater()
+			if !isOverQuota {
+				(&rejoiningConsumer{all: q, cs: cs}).retryLater()
+			}
 		}
 		cs.client.Lock()
 		defer cs.client.Unlock()
-		cs.isCreating = false
+		cs.isCreating, cs.isOverQuota = false, isOverQuota
 	}()
 }
 

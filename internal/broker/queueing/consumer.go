@@ -49,6 +49,7 @@ type consumer struct {
 	window         memberWindow             // of its current connection
 	isResized      atomic.Bool              // the backlog does not know the current window
 	isCreating     bool                     // see ensureBacklog
+	isOverQuota    bool                     // see ensureBacklog
 	isUnsubscribed bool                     // see unsubscribeMember
 	isFinishing    atomic.Bool              // isUnsubscribed, for use without the mutex
 	awaitsSpace    atomic.Bool              // the timer of retrySoon is running

@@ -228,6 +228,7 @@ func (c *clientConsumers) Attach(w *broker.Worker) {
 	list := slices.Clone(c.list)
 	for _, cs := range list {
 		cs.presentSince, cs.awaitedSuback, cs.window = w.Turn().Now(), 0, memberWindow{}
+		cs.isOverQuota = false
 	}
 	c.client.Unlock()
 	for _, cs := range list {
