@@ -279,6 +279,35 @@ func TestKeyOrder(t *testing.T) {
 	want(t, "all keys moved", moved, []string{"free>2#1", "x1>2#2", "y0>2#1"})
 }
 
+// A member that settles nothing keeps no key for longer than a lease, not even one beyond its
+// window.
+func TestHungMemberLosesItsKeys(t *testing.T) {
+	const keys, total = 40, 200
+	r := newRig(t, Settings{Dispatch: KeyOrdered, Lease: 1000, MaxDeliveries: 2, DeadLetters: true})
+	r.group("g")
+	r.join("g", 1, 2)
+	r.join("g", 2, 10)
+	for i := range total {
+		r.publish(keyed(fmt.Sprint("k", i%keys), fmt.Sprint(i)))
+	}
+	var next [keys]uint64 // the number of processed messages
+	processed := 0
+	for range 2 {
+		for got := r.pump(); len(got) > 0; got = r.pump() {
+			for _, d := range got {
+				if key := d.Offset % keys; d.Member == 2 {
+					want(t, "position in its key", d.Offset/keys, next[key])
+					next[key]++
+					processed++
+					r.d.Ack(d.Token)
+				}
+			}
+		}
+		r.now += 1000
+	}
+	want(t, "processed after one lease", processed, total)
+}
+
 func TestKeysStayWithTheirMember(t *testing.T) {
 	r := newRig(t, Settings{Dispatch: KeyOrdered})
 	r.group("g")

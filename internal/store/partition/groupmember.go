@@ -28,6 +28,7 @@ func (m *GroupMember) Leased() int { return m.leased }
 // groupDispatchState is the unreplicated state that the leader holds for a consumer group.
 type groupDispatchState struct {
 	*consumerGroup
+	evacuations   uint            // number of keys that evacuateKeys has moved
 	number        uint64          // group ID when this state was created; differs after a seek
 	next          uint64          // lowest offset that has not been examined yet
 	nextLocation  messageLocation // read position for first deliveries

@@ -2,6 +2,7 @@ package partition
 
 import (
 	"cmp"
+	"slices"
 )
 
 // keySlots is the number of hash slots used to assign keys to the members of a group. In a group
@@ -43,7 +44,7 @@ type keyState struct {
 	next        uint32       // next key in the run queue or the free list
 	leased      uint32       // number of messages in flight
 	holder      *GroupMember // the member that has them
-	substitute  *GroupMember // replaces the owner of the key's slot, unless nil; see moveKey
+	substitute  *GroupMember // replaces the owner of the key's slot, unless nil
 	mode        keyPhase
 	isFull      bool // the holder has answered NoRoomForKey since a lease last ended
 }
@@ -277,5 +278,26 @@ func (k *keyOrderedDispatch) rebuildRunQueues(members []*GroupMember) {
 		if k.states[i].mode == keyRunnable {
 			k.makeRunnable(uint32(i + 1))
 		}
+	}
+}
+
+// evacuateKeys is called when member m lets a lease of key number n expire, and may be hung. That
+// key and the keys that wait for m move to the other members. A key returns to m once it has no
+// messages left, so a member that has recovered needs to do nothing.
+func (s *groupDispatchState) evacuateKeys(m *GroupMember, n uint32) {
+	others := slices.DeleteFunc(s.keyOwners(), func(o *GroupMember) bool { return o == m || o.window == 0 })
+	if len(others) == 0 {
+		return
+	}
+	// Take turns, so that a key cannot alternate between two hung members.
+	move := func(n uint32) {
+		s.evacuations++
+		s.keys.at(n).substitute = others[s.evacuations%uint(len(others))]
+	}
+	move(n)
+	for m.runFirst != 0 {
+		waiting := s.keys.popRunnable(m)
+		move(waiting)
+		s.keys.advance(waiting)
 	}
 }

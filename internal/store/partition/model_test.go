@@ -399,7 +399,13 @@ func (s *simulation) pump() {
 		}
 	}
 	s.slow = false
-	s.f.after(func(group string, key KeyHash) *GroupMember { return s.d.findGroup(group).keys.memberOf(key) })
+	s.f.after(func(group string, key KeyHash) *GroupMember {
+		keys := s.d.findGroup(group).keys
+		if n := keys.lookup(key); n != 0 {
+			return keys.ownerOf(keys.at(n))
+		}
+		return keys.memberOf(key)
+	})
 }
 
 // token returns a lease token, which may be valid or invalid.

@@ -232,10 +232,9 @@ func (r *referee) checkDelivery(d *Delivery, g *naiveGroup, c *court, s *seat) {
 	if keyed && r.taken(c, m.Key) {
 		r.fault("%s gets %d while another message of its key is out", g.name, d.Offset)
 	}
-	if home := c.home[m.Key]; keyed && home != nil && home != s {
+	if home := c.home[m.Key]; keyed && home != nil && home != evacuated && home != s {
 		r.fault("key of %d moved from %d to %d", d.Offset, home.id, s.id)
-	}
-	if keyed {
+	} else if keyed && home != evacuated {
 		c.home[m.Key] = s
 	}
 	for o := r.n.start; o < d.Offset; o++ {
@@ -303,6 +302,9 @@ func (r *referee) last(fl *flight) bool {
 	return r.n.s.MaxDeliveries > 0 && int64(fl.count) >= r.n.s.MaxDeliveries
 }
 
+// evacuated is the home of a key whose member has let a lease expire.
+var evacuated = new(seat)
+
 func (r *referee) Overdue(o *ExpiringLease, now int64) (until int64, begun bool) {
 	fl := r.outs[o.Token]
 	if !r.overdue[o.Token] || fl.offset != o.Offset || fl.member.id != o.Member || o.Last != r.last(fl) || o.Lease != r.n.s.Lease {
@@ -314,6 +316,13 @@ func (r *referee) Overdue(o *ExpiringLease, now int64) (until int64, begun bool)
 	if longer > 0 {
 		fl.due = now + longer
 		return fl.due, false
+	}
+	// The member may be hung, so the keys that wait for it can move to others, and return later.
+	c := r.groups[fl.group]
+	for _, m := range r.n.messages {
+		if home := c.home[m.Key]; c.keyed && (home == nil || home == fl.member) {
+			c.home[m.Key] = evacuated
+		}
 	}
 	r.release(fl, begun)
 	r.sync() // dropped messages are not dead-lettered

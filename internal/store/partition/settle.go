@@ -209,6 +209,9 @@ func (d *Dispatcher) expireLeases(now int64, budget *int) {
 		if begun {
 			cause = "lease_expired"
 		}
+		if s.key != 0 {
+			s.member.groupState.evacuateKeys(s.member, s.key)
+		}
 		d.release(s.member.groupState, n, cause)
 	}
 }
