@@ -29,6 +29,9 @@ type DeliverySink interface {
 	// ends, and the second result reports whether c had started processing the message. See
 	// partition.DispatchSink for details.
 	Overdue(p *Partition, c *Consumer, o *partition.ExpiringLease, now int64) (until int64, begun bool)
+	// LastSettledAt returns the time on the lease clock at which the client of c last settled its
+	// oldest message, of any queue. It returns 0 if the client has not done so, or is offline.
+	LastSettledAt(c *Consumer) int64
 }
 
 // DeliveryHandler is implemented by the Owner of an in-process consumer, such as a connector. Such

@@ -31,6 +31,9 @@ const (
 	// Asks for the dispatch of a transient message. Its key replaces the slot number, and the body
 	// is the output of appendDelivery.
 	msgDispatch = 19
+	// Responds to msgAskProgress. The body is a uvarint: the milliseconds since the consumer's
+	// client last settled its oldest message, of any partition or queue.
+	msgProgress = 20
 
 	// Messages from the leader to a consumer's node.
 
@@ -47,7 +50,8 @@ const (
 	// transit.
 	msgBarrier = 35
 	// Delivers a transient message. The body is the output of appendDelivery.
-	msgTransient = 36
+	msgTransient   = 36
+	msgAskProgress = 37 // requests a msgProgress, because a lease is due
 )
 
 // Kinds of query between nodes. The numbers missing from this list are used by package replicas.

@@ -28,6 +28,9 @@ type remoteConsumer struct {
 	// measured on the lease clock, which excludes the time during which the node was paused; see
 	// partition.Dispatcher.SetLag.
 	settledAt int64
+	// askedAt is when the unanswered msgAskProgress was sent, and answeredAt is when the last
+	// msgProgress arrived. Both are on the lease clock, and 0 if there is no such message.
+	askedAt, answeredAt int64
 	// stuck identifies a message whose lease expired while the consumer was processing it. The
 	// value is the message's offset plus 1. It is 0 if no lease has expired in this way since the
 	// consumer last settled a message.
@@ -55,6 +58,15 @@ func (p *Partition) handleConsumerMessage(node uint64, kind byte, r *wire.Decode
 		p.handleDispatch(partition.KeyHash(at.number), r)
 	case msgLeave:
 		p.leaveRemote(at)
+	case msgProgress:
+		p.mu.Lock()
+		if i, ok := p.mu.remotes.slots[at]; ok {
+			g, now := p.mu.slots[i].consumer.Owner.(*remoteConsumer), p.set.clock.Now()-p.set.clock.Lag()
+			if idle := int64(r.Uvarint()); !r.Bad {
+				g.settledAt, g.askedAt, g.answeredAt = max(g.settledAt, now-idle), 0, now
+			}
+		}
+		p.mu.Unlock()
 	case msgSettle:
 		p.mu.Lock()
 		if i, ok := p.mu.remotes.slots[at]; ok && p.mu.dispatcher != nil {
@@ -210,6 +222,9 @@ func (c *remoteConsumer) overdue(p *Partition, o *partition.ExpiringLease, now i
 	if until > now {
 		return until, false
 	}
+	if c.awaitsProgress(p, now, o.Lease) {
+		return now + progressPollInterval, false
+	}
 	last := byte(0)
 	if o.Last {
 		last = 1
@@ -224,6 +239,27 @@ func (c *remoteConsumer) overdue(p *Partition, o *partition.ExpiringLease, now i
 		}
 	}
 	return now, begun
+}
+
+// progressPollInterval is how often a due lease is checked again while the leader waits for a
+// msgProgress, in milliseconds. A response stays valid for two intervals, so that each such lease
+// sees it.
+const progressPollInterval = 50
+
+// awaitsProgress reports whether a due lease must wait for a msgProgress, and requests one if
+// necessary. Only the consumer's node knows whether the client is busy with the messages of other
+// leaders. The wait ends after one more lease. The caller must hold p.mu.
+func (c *remoteConsumer) awaitsProgress(p *Partition, now, lease int64) bool {
+	if c.answeredAt != 0 && now <= c.answeredAt+2*progressPollInterval {
+		return false
+	}
+	if c.askedAt == 0 {
+		if !p.peers().Post(c.node, p.header(msgAskProgress, c.number)) {
+			return false
+		}
+		c.askedAt = now
+	}
+	return now < c.askedAt+lease
 }
 
 // sendGroupLost notifies the consumer's node that the consumer group does not exist.

@@ -54,7 +54,7 @@ type remoteFlowControl struct {
 
 // messageFromLeader is a message from the leader on another node to a consumer of this node.
 type messageFromLeader struct {
-	kind   byte // msgMessage, msgTransient, msgLeaseExpired or msgBarrier
+	kind   byte // msgMessage, msgTransient, msgLeaseExpired, msgAskProgress or msgBarrier
 	number uint64
 	term   uint64
 	last   bool // final delivery attempt: the message is dead-lettered if processing had begun
@@ -264,6 +264,9 @@ func (p *Partition) processInboxMessage(at int, a *messageFromLeader, now int64,
 		if turn.hasRoom {
 			p.remoteJoin(at)
 		}
+	case a.kind == msgAskProgress:
+		idle := now - p.set.clock.Lag() - out.LastSettledAt(s.consumer)
+		p.peers().Post(f.leader, p.header(msgProgress, a.number, uint64(max(0, idle))))
 	case a.kind == msgLeaseExpired:
 		if _, ok := f.out[a.Token]; ok {
 			delete(f.out, a.Token)
@@ -366,7 +369,7 @@ func (p *Partition) handleLeaderMessage(node uint64, kind byte, r *wire.Decoder)
 		if readDelivery(r, &a.Delivery); !r.Bad {
 			f.inbox = append(f.inbox, a)
 		}
-	case msgBarrier:
+	case msgBarrier, msgAskProgress:
 		f.inbox = append(f.inbox, a)
 	case msgGroupMissing:
 		i, ok := p.slotByNumber(a.number)

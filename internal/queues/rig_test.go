@@ -167,6 +167,9 @@ func (r *rig) Deliver(p *queues.Partition, c *queues.Consumer, d *partition.Deli
 	return v
 }
 
+// LastSettledAt implements queues.DeliverySink.
+func (r *rig) LastSettledAt(*queues.Consumer) int64 { return 0 }
+
 // Overdue implements queues.DeliverySink.
 func (r *rig) DeliverTransient(*queues.Consumer, *partition.Message) {}
 

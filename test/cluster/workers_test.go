@@ -275,3 +275,29 @@ func TestDrainKeepsKeysInOrder(t *testing.T) {
 		member.Deliver(fmt.Sprint("jobs/", i), "new")
 	}
 }
+
+// A lease starts when the worker settles its previous message, also if that is from a partition
+// with another leader.
+func TestBusyWorkerKeepsItsLeases(t *testing.T) {
+	tier.SkipInGate(t, "needs a worker that is never stalled for a lease")
+	const partitions, job = 6, 500 * time.Millisecond
+	no := start(t, 3, fmt.Sprint("queues.declared.jobs.partitions=", partitions), "queues.declared.jobs.lease=2s")
+	no.settle("jobs", 3)
+	publisher, worker := no.joinClean(0, "publisher"), no.joinClean(1, "worker")
+	worker.Subscribe("$share/workers/$queue/jobs/#", 1)
+	const total = 10 // the default prefetch
+	for i := range total {
+		publisher.Publish(wire.Publish{Topic: fmt.Sprint("$queue/jobs/", i), Payload: fmt.Sprint(i), QoS: 1})
+	}
+	seen := map[string]bool{}
+	for range total {
+		p := worker.Expect(wire.PUBLISH)
+		if seen[string(p.Payload)] {
+			t.Fatalf("message %s is redelivered", p.Payload)
+		}
+		seen[string(p.Payload)] = true
+		time.Sleep(job)
+		worker.Acknowledge(p)
+	}
+	worker.Quiet()
+}

@@ -169,6 +169,17 @@ func (w *worker) Overdue(p *queues.Partition, dc *queues.Consumer, o *partition.
 	return now, begun
 }
 
+// LastSettledAt implements queues.DeliverySink.
+func (w *worker) LastSettledAt(dc *queues.Consumer) int64 {
+	c := dc.Owner.(*consumer).client
+	c.Lock()
+	defer c.Unlock()
+	if g := consumersOf(c); g != nil && c.Connection() != nil {
+		return g.lastSettledAt
+	}
+	return 0
+}
+
 // serveFirst moves p ahead of all waiting partitions, because the client is stuck on one of p's
 // messages. That message must be redelivered until it reaches its delivery limit, and each
 // redelivery needs a free slot in the consumer's window. A hung client frees no slots by
