@@ -74,7 +74,7 @@ func (c *converter) translateRemoteSession(b *block, name string) {
 	c.SetString(id, key)
 	isInbound := func(o *imported.Option) bool { return translateTopic(o).in != "" }
 	if !b.find("cleansession").TakeBool(false) && slices.ContainsFunc(b.findAll("topic"), isInbound) {
-		b.start.Note("until `millrace import` has loaded the sessions, start the node with --set connectors.%s.paused=true; otherwise they miss the messages that the remote broker has queued. In a cluster, `millrace config apply FILE` ends the pause", name)
+		b.start.Note("until `millrace import` has loaded the sessions, start the node with --set connectors.%s.paused=true; otherwise they miss the messages that the remote broker has queued. In a cluster, `millrace config apply FILE` ends the pause. A cluster that has run before ignores the flag: run `millrace connector pause %[1]s` before you stop Mosquitto, and `millrace connector resume %[1]s` after the import", name)
 	}
 	if host, err := os.Hostname(); id == nil && err == nil {
 		c.Set(b.start, key, strconv.Quote(host+"."+b.start.Value))
