@@ -17,3 +17,11 @@ func TestConnectorTestPrintsCause(t *testing.T) {
 		t.Errorf("got %v, want an error that names the failed TLS handshake", err)
 	}
 }
+
+// The pause is stored with the connector's queue, so a restart does not end it.
+func TestConnectorPauseSaysHowLongItLasts(t *testing.T) {
+	b := broker(t, "connectors.hook.url=http://127.0.0.1:1/events", "connectors.hook.out=a/#")
+	if out, err := command(t, "", "connector", "pause", "hook", "-a", b.admin); err != nil || !strings.Contains(out, "until you resume it") {
+		t.Errorf("the output is %q, with the error %v", out, err)
+	}
+}

@@ -56,7 +56,7 @@ func (c *Config) Document() Document {
 		case given.reference != "" && given.digest == digestOf(key, f.value):
 			d[key] = encodeValue(reflect.ValueOf(given.reference))
 		// Config.complete lowers max_connect_size to max_packet_size. Omit that derived value,
-		// which differs from the default although nobody has set it.
+		// which differs from the default although it is not set.
 		case key == "limits.max_connect_size" && !isGiven && c.Limits.MaxConnectSize == c.Limits.MaxPacketSize:
 		case !equalValues(f.value, usual), isGiven && !f.isEmptyText():
 			d[key] = encodeValue(f.value)

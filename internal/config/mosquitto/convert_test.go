@@ -90,7 +90,7 @@ topic # both
 	}
 	notes := strings.Join(r.Notes, "\n")
 	if len(r.Notes) != 7 || !strings.Contains(notes, "must support MQTT 5.0") || !strings.Contains(notes, "connectors.up.paused=true") ||
-		!strings.Contains(notes, "`millrace config apply FILE` ends the pause") ||
+		!strings.Contains(notes, "`millrace config apply FILE` ends the pause") || !strings.Contains(notes, "`millrace connector pause up` before you stop Mosquitto") ||
 		!strings.Contains(notes, "remove the connector's live_only setting") || !strings.Contains(notes, "m.conf:23: pid_file: ignored") || !strings.Contains(notes, "a.conf:1: max_queued_messages: replaced by") {
 		t.Errorf("%d notes:\n%s", len(r.Notes), notes)
 	}
