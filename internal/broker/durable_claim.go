@@ -41,7 +41,7 @@ func (m *messageClaim) RunTask(t *netpoll.Turn) {
 	}
 	w := d.b.worker(t)
 	c.mu.Lock()
-	if unsent := c.sess.UnsentMessage(m.id, m.number); unsent != nil && m.isWon && !m.isFinal && c.activeConn == nil && !d.shard.Closed() {
+	if unsent := c.sess.AbandonedMessage(m.id, m.number); unsent != nil && m.isWon && !m.isFinal && !d.shard.Closed() {
 		unsent = unsent.Keep()
 		c.mu.Unlock()
 		d.b.queues.Unclaim(m.claim, unsent, func(isKept bool) {

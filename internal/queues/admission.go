@@ -206,8 +206,8 @@ func (p *Partition) RecordRejection(err error) {
 // the node is in a cluster.
 func (p *Partition) FencesOrigins() bool { return p.set.IsClustered() }
 
-// ProposeAdmitted proposes a batch that has passed CheckRoom or UseDiskReserve. The batch is
-// stored even if free disk space is low.
+// ProposeAdmitted proposes a batch that has passed CheckRoom or UseDiskReserve, or whose messages
+// the partition has stored before. The batch is stored even if free disk space is low.
 func (p *Partition) ProposeAdmitted(batch []byte, to replog.Proposer) error {
 	return p.log.Propose(batch, true, to)
 }

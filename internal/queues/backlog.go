@@ -401,7 +401,7 @@ func (qs *Set) findBacklogByID(id uint64) (q *Queue, hasEnded bool) {
 // Unclaim appends the message m of a claim that was won to its backlog again. It calls done on any
 // goroutine. isKept is true if m stays with the claimant instead, because the backlog has ended,
 // the claim is final, or the backlog has no record of the claim any more. Unclaim retries like
-// Claim.
+// Claim. It works on a low disk too, because the claimant cannot consume until it has finished.
 func (qs *Set) Unclaim(id, offset, claimant uint64, m *message.Message, done func(isKept bool)) {
 	retry := func() {
 		if qs.stopping.Err() == nil {
@@ -421,7 +421,7 @@ func (qs *Set) Unclaim(id, offset, claimant uint64, m *message.Message, done fun
 			done(true)
 			return
 		}
-		proposeOne(q.Partitions[0].Propose, &b, func(o partition.AppendOutcome, err error) {
+		proposeOne(q.Partitions[0].ProposeAdmitted, &b, func(o partition.AppendOutcome, err error) {
 			if err != nil || o.Status == partition.Full {
 				retry()
 			} else {

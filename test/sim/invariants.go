@@ -26,7 +26,8 @@ const (
 	// ruleGroup: an acknowledged message reaches one member of each shared subscription group.
 	ruleGroup = "group"
 	// ruleOrder: messages arrive in publish order, even if they were resent. Only the first
-	// delivery of each message is checked.
+	// delivery of each message is checked. The rule also applies to each member of a persistent
+	// group with a hash strategy.
 	ruleOrder = "order"
 	// ruleTwice: no QoS 0 or QoS 2 message is delivered twice.
 	ruleTwice = "twice"
@@ -358,6 +359,9 @@ func (w *World) checkGroups(all []*publishedMessage) {
 			members += " " + v.client.Name
 		}
 		w.reportLost(ruleGroup, members, lost, "shared subscription "+g)
+		if p.Persistent && w.plan.hashesGroups() {
+			w.checkMemberOrder(list)
+		}
 	}
 }
 

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 )
 
@@ -83,4 +84,35 @@ func (w *World) describeAttempts(m *publishedMessage) string {
 		return fmt.Sprintf("%q (sent at %s)", m.text, w.report.formatTime(m.sent))
 	}
 	return fmt.Sprintf("%q (sent %d times from %s to %s)", m.text, len(m.attempts), w.report.formatTime(m.sent), w.report.formatTime(m.lastAttempt().sent))
+}
+
+// hashesGroups reports whether shared subscriptions use a hash strategy.
+func (p *Plan) hashesGroups() bool {
+	return slices.ContainsFunc(p.Settings, func(s string) bool { return strings.HasPrefix(s, "mqtt.shared_strategy=hash") })
+}
+
+// checkMemberOrder calls checkOrder for each member, given all connections of its group. It omits
+// the messages that reached several members, because all but one of them got a redelivery. The
+// caller holds mu.
+func (w *World) checkMemberOrder(group []*subscriberConnection) {
+	receiver, isRedelivered := map[*publishedMessage]*PlannedClient{}, map[*publishedMessage]bool{}
+	for _, v := range group {
+		for _, m := range v.received {
+			receiver[m] = cmp.Or(receiver[m], v.client)
+			isRedelivered[m] = isRedelivered[m] || receiver[m] != v.client
+		}
+	}
+	for i := range w.plan.Clients {
+		var session []*subscriberConnection
+		for _, v := range group {
+			if v.client == &w.plan.Clients[i] {
+				own := *v
+				own.received = slices.DeleteFunc(slices.Clone(v.received), func(m *publishedMessage) bool { return isRedelivered[m] })
+				session = append(session, &own)
+			}
+		}
+		if session != nil {
+			w.checkOrder(session)
+		}
+	}
 }

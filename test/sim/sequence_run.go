@@ -101,7 +101,7 @@ func (w *World) runSequence() (wait func()) {
 		w.reportViolation(rule, "", "%s", text)
 	})
 	r.model.MaxPublishDelay = w.plan.Sequence.MaxPublishDelay
-	r.model.HashesGroups = slices.ContainsFunc(w.plan.Settings, func(s string) bool { return strings.HasPrefix(s, "mqtt.shared_strategy=hash") })
+	r.model.HashesGroups = w.plan.hashesGroups()
 	for _, id := range r.Clients {
 		r.addClient(id)
 	}

@@ -4,6 +4,7 @@ import (
 	"math/rand/v2"
 	"slices"
 	"testing"
+	"time"
 )
 
 func TestWorkerScenes(t *testing.T) {
@@ -20,5 +21,54 @@ func TestWorkerScenes(t *testing.T) {
 				s.check(t, nodes)
 			}
 		})
+	}
+}
+
+// newHashedGroupPlan returns a plan in which the members of a group with a hash strategy receive
+// the QoS 2 messages of one topic. online and offline are the periods of their reconnects.
+func newHashedGroupPlan(nodes, members int, online, offline time.Duration) *Plan {
+	return &Plan{Seed: 1, Nodes: nodes, Length: 5 * time.Second, Settings: []string{"mqtt.shared_strategy=hash_topic"}, Clients: append(
+		several("publisher", 1, PlannedClient{Role: publisher, QoS: 2, Topic: "t/0", Interval: 5 * time.Millisecond, Persistent: true}),
+		several("member", members, PlannedClient{Role: member, QoS: 2, Topic: "$share/group/t/#", Persistent: true, OnlineFor: online, OfflineFor: offline})...,
+	)}
+}
+
+// A member disconnects before its QoS 2 messages are sent, so they return to the backlog. They must
+// still precede the later messages of their topic, also if the member is back at once.
+func TestReturnedMessagesKeepTheirOrder(t *testing.T) {
+	if delegate(t) {
+		return
+	}
+	for _, members := range []int{1, 3} {
+		for _, offline := range []time.Duration{time.Millisecond, 70 * time.Millisecond} {
+			p := newHashedGroupPlan(3, members, 310*time.Millisecond, offline)
+			for node := range p.Nodes { // slow commits keep several claims undecided
+				p.Faults = append(p.Faults, Fault{Kind: slowDisk, At: 2 * time.Second, For: p.Length, By: 500 * time.Millisecond, From: node})
+			}
+			checkPlan(t, p)
+		}
+	}
+}
+
+// A member gets no messages while its returns are under way, so a return must not wait for disk
+// space: the member may be the only one that can free some.
+func TestMemberReturnsMessagesOnLowDisk(t *testing.T) {
+	if delegate(t) {
+		return
+	}
+	const s = time.Second
+	p := newHashedGroupPlan(1, 1, 95*time.Millisecond, 300*time.Millisecond) // the member falls behind
+	p.Length = 8 * s
+	p.Faults = []Fault{{Kind: slowDisk, At: 2 * s, For: 8 * s, By: s / 2}, {Kind: lowDisk, At: 5 * s, For: 5 * s}}
+	received := 0
+	p.plant = func(w *World) {
+		for _, v := range w.connections {
+			if at := v.since.Sub(w.epoch); at > 8*s && at < 9*s {
+				received += len(v.received)
+			}
+		}
+	}
+	if checkPlan(t, p); received == 0 {
+		t.Error("the member has received nothing for a second")
 	}
 }

@@ -50,6 +50,7 @@ type consumer struct {
 	isResized      atomic.Bool              // the backlog does not know the current window
 	isCreating     bool                     // see ensureBacklog
 	isOverQuota    bool                     // see ensureBacklog
+	isReturning    bool                     // see Leave
 	isUnsubscribed bool                     // see unsubscribeMember
 	isFinishing    atomic.Bool              // isUnsubscribed, for use without the mutex
 	awaitsSpace    atomic.Bool              // the timer of retrySoon is running
@@ -193,6 +194,9 @@ func (c *clientConsumers) Leave(returned []session.ReturnedMessage, reason broke
 	}
 	for _, cs := range c.list {
 		cs.waiting = nil
+		// The remaining leases of a member are QoS 2 messages on their way back to the backlog. It
+		// attaches again only when they have arrived, because later messages would overtake them.
+		cs.isReturning = cs.isMember() && cs.leased > 0
 		leaving := &leavingConsumer{cs, reason}
 		if cs.isUnsubscribed {
 			leaving.reason = broker.SessionEnded

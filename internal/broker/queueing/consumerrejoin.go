@@ -176,7 +176,7 @@ func (r *rejoiningConsumer) attach() {
 	c := cs.client
 	c.Lock()
 	g := consumersOf(c)
-	if c.Connection() == nil || !g.contains(cs) || cs.sub.Reach == session.ReachNone {
+	if c.Connection() == nil || !g.contains(cs) || cs.sub.Reach == session.ReachNone || cs.isReturning {
 		c.Unlock()
 		return
 	}

@@ -210,7 +210,10 @@ func (c *consumer) Settling(oldest bool, now int64) {
 // releaseSlot records that the client holds one fewer unsettled message. The caller must hold the
 // client's mutex.
 func (c *consumer) releaseSlot(g *clientConsumers) {
-	c.leased--
+	if c.leased--; c.isReturning && c.leased == 0 {
+		c.isReturning = false
+		c.all.joinSoon(c)
+	}
 	c.promoteWaiting(g)
 }
 

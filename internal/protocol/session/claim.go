@@ -7,7 +7,9 @@ import "github.com/millrace-mq/millrace/internal/protocol/message"
 type Claim struct {
 	Queue, Offset uint64 // the backlog's ID, and the message's position in it
 	Claimant      uint64 // random, and never 0
-	isWon         bool   // not stored
+	// These fields are not stored. isAbandoned is set if the connection for which the message was
+	// leased has ended before the claim was decided.
+	isWon, isAbandoned bool
 }
 
 // WonClaim returns the claim of a message that needs no decision, because its session has no
@@ -33,11 +35,11 @@ func (sl *inflightSlot) awaitsClaim() bool {
 	return sl.more != nil && sl.more.Claim != nil && !sl.more.Claim.isWon && sl.state == sent
 }
 
-// UnsentMessage returns the message of an unresolved claim if it has certainly not been sent, and
-// otherwise nil. It returns nil for a restored message, which the session's previous owner may have
-// sent.
-func (s *Session) UnsentMessage(id uint16, number uint64) *message.Message {
-	if claim, lease := s.UnresolvedClaim(id, number); claim == nil || lease.Token == 0 {
+// AbandonedMessage returns the message of an unresolved claim if its connection has ended and it
+// has certainly not been sent, and otherwise nil. It returns nil for a restored message, which the
+// session's previous owner may have sent.
+func (s *Session) AbandonedMessage(id uint16, number uint64) *message.Message {
+	if claim, lease := s.UnresolvedClaim(id, number); claim == nil || !claim.isAbandoned || lease.Token == 0 {
 		return nil
 	}
 	return s.out.at(id).m
@@ -51,7 +53,7 @@ func (s *Session) ResolveClaim(id uint16, number uint64, isWon bool) SettledDeli
 	claim, lease := s.UnresolvedClaim(id, number)
 	switch sl := s.out.at(id); {
 	case claim == nil:
-	case isWon && s.state == online:
+	case isWon && !claim.isAbandoned && s.state == online:
 		claim.isWon, lease = true, SettledDelivery{}
 	case isWon:
 		claim.isWon, sl.token = true, 0

@@ -49,6 +49,8 @@ func (s *Session) TakeShared(ended bool) []ReturnedMessage {
 			s.journalDrop(&sl.outboundMessage, id)
 			o.detachMessage(sl)
 			o.remove(id)
+		} else if sl.awaitsClaim() {
+			sl.more.Claim.isAbandoned = true
 		}
 		id = next
 	}

@@ -218,6 +218,9 @@ func (m *Machine) appendEach(index uint64, command uint32, info decodedBatchHead
 			if id != (DedupID{}) {
 				m.dedup.add(id, out.Offset, m.now)
 			}
+			if info.flags&batchReturn != 0 {
+				m.recordReturn(id, out.Offset, at)
+			}
 		} else {
 			flush()
 		}

@@ -2,6 +2,7 @@ package partition
 
 import (
 	"fmt"
+	"slices"
 	"testing"
 )
 
@@ -163,4 +164,42 @@ func TestDeniedKeyStaysWithOneMember(t *testing.T) {
 		last[d.Message.Key], count = d, count+1
 	}
 	want(t, "deliveries", count, keys*rounds)
+}
+
+// A returned message has a new offset, but keeps its place: also through a second return, a
+// snapshot and a change of leader.
+func TestReturnedMessageKeepsItsPlace(t *testing.T) {
+	for _, mode := range []DispatchMode{KeyPipelined, LeastInflight} {
+		r := newRig(t, Settings{Dispatch: mode, DedupWindow: 1000})
+		r.group("g")
+		member := r.join("g", 1, 3)
+		r.publish(keyed("x", "0"), keyed("x", "1"), keyed("x", "2"), keyed("x", "3"))
+		giveBack := func(deliveries []Delivery, payloads ...string) {
+			r.d.Resize(member, 0)
+			for i, d := range slices.Backward(deliveries) {
+				r.apply(AppendClaim(nil, r.now, d.Offset, 7, false))
+				var b Batch
+				b.Begin(nil, &r.m.settings, r.now)
+				m := keyed("x", payloads[i])
+				want(t, "error", b.AddReturned(&m, d.Offset, 7), error(nil))
+				r.apply(b.Command())
+				r.d.Ack(d.Token)
+			}
+		}
+		giveBack(r.pump(), "0", "1", "2")
+		r.d.Resize(member, 1)
+		first := r.pump()
+		want(t, "after a return", payloads(first), []string{"0>1#1"})
+		giveBack(first, "0")
+		r.commit()
+		r.failOver()
+		r.join("g", 2, 10)
+		rest := r.pump()
+		want(t, "from the next leader", payloads(rest), []string{"0>2#1", "1>2#1", "2>2#1", "3>2#1"})
+		for _, d := range rest {
+			r.d.Ack(d.Token)
+		}
+		r.commit()
+		want(t, "records after the acknowledgements", len(r.m.groups[0].returned), 0)
+	}
 }

@@ -41,8 +41,9 @@ func finalID(offset, claimant uint64) DedupID  { return claimID(^offset, claiman
 // AddReturned is like Add, for a message that its claimant has won but not sent. It sets m.Dedup.
 // The batch must hold no other kind of message.
 //
-// The claim is lost once the message is stored again. If the claim is final or forgotten, the
-// claimant keeps the message instead, and the outcome is a Duplicate with the claim's offset.
+// The claim is lost once the message is stored again. The message gets a new offset, but is
+// delivered in the order of its first one. If the claim is final or forgotten, the claimant keeps
+// the message instead, and the outcome is a Duplicate with the claim's offset.
 func (b *Batch) AddReturned(m *Message, offset, claimant uint64) error {
 	b.b[2] |= batchReturn
 	m.Dedup = returnID(offset, claimant)
@@ -91,14 +92,14 @@ func (m *Machine) claim(d wire.Decoder, isFinal bool) CommandResult {
 		return CommandResult{Value: 1}
 	}
 	m.tick(now)
-	m.addClaimID(claimID(offset, 0), offset)
+	m.addClaimID(claimID(offset, 0), m.groups[0].returned.firstOffsetOf(offset)) // see recordReturn
 	m.addClaimID(claimID(offset, claimant), offset)
 	if isFinal {
 		m.addClaimID(finalID(offset, claimant), offset)
 	}
 	g, span := m.groups[0], offsetRange{offset, offset + 1}
 	m.accountFor(g, causeSettled, span)
-	g.failures.forget(span)
+	g.forget(span)
 	g.done[causeSettled] += g.set(span, &m.pool)
 	g.active = m.now
 	m.expire()

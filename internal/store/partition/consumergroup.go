@@ -15,6 +15,10 @@ type consumerGroup struct {
 	stream      bool
 	settledOffsets
 	failures failures // of unsettled messages
+	// returned holds the unsettled messages that claimants have given back. Their offsets are below
+	// returnedEnd, which is not part of a snapshot.
+	returned    returnedMessages
+	returnedEnd uint64
 	// active is the Machine's time, in Unix milliseconds, when the group was last created, moved by
 	// a seek, or named in a settle command.
 	active int64
@@ -57,6 +61,12 @@ func (g *consumerGroup) info(end uint64) GroupInfo {
 		ID:              g.id, Name: g.name, Filter: string(g.filter), Stream: g.stream, Floor: g.floor, Unsettled: g.unsettled(end), Active: g.active,
 		Settled: g.done[causeSettled], Expired: g.done[causeExpired], DeadLetters: g.done[causeDeadLetter], Checkpoint: g.checkpoint,
 	}
+}
+
+// forget deletes what the group has recorded about the messages in s, which are being settled.
+func (g *consumerGroup) forget(s offsetRange) {
+	g.failures.forget(s)
+	deleteRange(&g.returned, s)
 }
 
 func (g *consumerGroup) unsettled(end uint64) uint64 { return end - g.floor - g.n }

@@ -32,6 +32,7 @@ func (d *Dispatcher) Pump(now int64) (more bool, err error) {
 // serve fires a group's due timers, sends its dead letters and delivers its messages.
 func (d *Dispatcher) serve(c *groupDispatchState, now int64, budget *int) error {
 	c.fireTimers(now)
+	c.admitReturned()
 	if err := d.sendDeadLetters(c); err != nil {
 		return err
 	}
@@ -235,7 +236,7 @@ func (d *Dispatcher) offer(c *groupDispatchState, m *GroupMember, it pendingDeli
 		c.update(m)
 		return false
 	}
-	s := d.beginLease(c, m, n, pendingDelivery{it.offset, it.count + 1}, key)
+	s := d.beginLease(c, m, n, pendingDelivery{it.offset, it.count + 1, it.lead}, key)
 	switch verdict {
 	case Done:
 		d.settleLease(c, n, causeSettled)

@@ -29,16 +29,19 @@ func (f *failures) put(offset uint64, x failure) {
 }
 
 // forget deletes the failures in the range s.
-func (f *failures) forget(s offsetRange) {
-	if uint64(len(*f)) < s.hi-s.lo {
-		maps.DeleteFunc(*f, func(offset uint64, _ failure) bool { return s.lo <= offset && offset < s.hi })
+func (f *failures) forget(s offsetRange) { deleteRange(f, s) }
+
+// deleteRange deletes the entries for the range s from a map whose keys are offsets.
+func deleteRange[M ~map[uint64]V, V any](byOffset *M, s offsetRange) {
+	if uint64(len(*byOffset)) < s.hi-s.lo {
+		maps.DeleteFunc(*byOffset, func(offset uint64, _ V) bool { return s.lo <= offset && offset < s.hi })
 	} else {
 		for offset := s.lo; offset < s.hi; offset++ {
-			delete(*f, offset)
+			delete(*byOffset, offset)
 		}
 	}
-	if len(*f) == 0 {
-		*f = nil // an empty map keeps its memory
+	if len(*byOffset) == 0 {
+		*byOffset = nil // an empty map keeps its memory
 	}
 }
 

@@ -31,9 +31,10 @@ type groupDispatchState struct {
 	evacuations   uint            // number of keys that evacuateKeys has moved
 	number        uint64          // group ID when this state was created; differs after a seek
 	next          uint64          // lowest offset that has not been examined yet
+	admittedEnd   uint64          // returnedEnd at the last call of admitReturned
 	nextLocation  messageLocation // read position for first deliveries
 	retryLocation messageLocation // read position for redeliveries and dead letters
-	ready         offsetHeap      // deliverable messages with offsets below next
+	ready         offsetHeap      // deliverable messages that were returned, or have offsets below next
 	waiting       timerHeap
 	members       []*GroupMember
 	joinedFilter  string // the group's filter when the members joined
@@ -134,6 +135,9 @@ func (s *groupDispatchState) peekNext(end uint64) (it pendingDelivery, fresh, ok
 		delete(s.denied.by, it.offset)
 	}
 	s.next = s.consumerGroup.next(s.next, end, false)
+	for s.next < s.admittedEnd && s.returned.firstOffsetOf(s.next) != s.next {
+		s.next = s.consumerGroup.next(s.next+1, end, false)
+	}
 	return pendingDelivery{offset: s.next}, true, s.next < end
 }
 

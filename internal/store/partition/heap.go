@@ -61,11 +61,15 @@ func (h *heapOf[T]) heapify() {
 type pendingDelivery struct {
 	offset uint64
 	count  uint32 // number of deliveries so far
+	lead   uint32 // distance from the message's first offset, if it was returned; see returnedMessage
 }
 
-func (d pendingDelivery) before(o *pendingDelivery) bool { return d.offset < o.offset }
+// before reports whether d was first stored before o.
+func (d pendingDelivery) before(o *pendingDelivery) bool {
+	return d.offset-uint64(d.lead) < o.offset-uint64(o.lead)
+}
 
-// offsetHeap is a min-heap of deliverable messages, ordered by offset.
+// offsetHeap is a min-heap of deliverable messages, in the order in which they were first stored.
 type offsetHeap = heapOf[pendingDelivery]
 
 // dispatchTimerKind selects the action taken when a dispatchTimer fires.

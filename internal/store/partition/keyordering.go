@@ -130,13 +130,13 @@ func (k *keyOrderedDispatch) park(n uint32, it pendingDelivery) {
 // if a delayed message with a lower offset has been parked since.
 func (k *keyOrderedDispatch) parkInOrder(n uint32, it pendingDelivery) {
 	s := k.at(n)
-	if k.isPipelined && s.last != 0 && k.parked.nodes[s.last-1].offset < it.offset {
+	if k.isPipelined && s.last != 0 && k.parked.nodes[s.last-1].before(&it) {
 		k.park(n, it)
 		return
 	}
 	node := k.parked.put(it, 0)
 	link := &s.first
-	for k.isPipelined && *link != 0 && k.parked.nodes[*link-1].offset < it.offset {
+	for k.isPipelined && *link != 0 && k.parked.nodes[*link-1].before(&it) {
 		link = &k.parked.nodes[*link-1].next
 	}
 	if *link == 0 {

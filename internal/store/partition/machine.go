@@ -294,7 +294,7 @@ func (m *Machine) settle(d wire.Decoder) CommandResult {
 			m.forgetUnreadable(g)
 			g.recordAcknowledged(s)
 		}
-		g.failures.forget(s)
+		g.forget(s)
 		fresh := g.set(s, &m.pool)
 		g.done[c.counted()] += fresh
 		done += fresh
@@ -454,7 +454,7 @@ func (m *Machine) seek(d *wire.Decoder) CommandResult {
 		g.filterSince = 0
 	}
 	g.settledOffsets = settledOffsets{floor: floor}
-	g.checkpoint, g.acknowledged, g.failures = Checkpoint{}, nil, nil
+	g.checkpoint, g.acknowledged, g.failures, g.returned = Checkpoint{}, nil, nil, nil
 	m.registerGroup(g)
 	m.groupChanged(g)
 	return CommandResult{Value: g.id}
@@ -492,7 +492,7 @@ func (m *Machine) remove(d wire.Decoder) CommandResult {
 		m.dropped += m.removed.set(offsetRange{at, at + 1}, &m.pool)
 		for _, g := range m.groups {
 			g.set(offsetRange{at, at + 1}, &m.pool)
-			delete(g.failures, at)
+			g.forget(offsetRange{at, at + 1})
 		}
 		m.markSettled(at, at+1)
 		at++
@@ -523,10 +523,10 @@ func (m *Machine) configure(d *wire.Decoder) CommandResult {
 
 // Memory estimates the bytes that consumer groups, deduplication and birth certificates use.
 func (m *Machine) Memory() int64 {
-	const groupBytes, dedupBytes, failureBytes = 600, 100, 48
+	const groupBytes, dedupBytes, entryBytes = 600, 100, 48
 	bytes := m.dedup.len()*dedupBytes + m.births.Bytes()
 	for _, g := range m.groups {
-		bytes += groupBytes + len(g.name) + len(g.filter) + len(g.failures)*failureBytes
+		bytes += groupBytes + len(g.name) + len(g.filter) + (len(g.failures)+len(g.returned))*entryBytes
 	}
 	return int64(bytes)
 }

@@ -49,7 +49,7 @@ func (m *Machine) discard(before uint64, why LossCause) {
 		m.dropped += before - m.start - m.removed.count(m.start, before)
 	}
 	for _, g := range m.groups {
-		g.failures.forget(offsetRange{min(g.floor, before), before})
+		g.forget(offsetRange{min(g.floor, before), before})
 		g.raise(before, &m.pool)
 	}
 	m.advance(before)

@@ -61,6 +61,7 @@ const (
 	sectionFilterChanges
 	sectionFailures
 	sectionLasting // the number of newest messages that have no expiry time
+	sectionReturned
 )
 
 // sections returns the flags of the optional sections that the state needs.
@@ -83,6 +84,9 @@ func (m *Machine) sections() (flags byte) {
 		}
 		if len(g.failures) > 0 {
 			flags |= sectionFailures
+		}
+		if len(g.returned) > 0 {
+			flags |= sectionReturned
 		}
 	}
 	return flags
@@ -115,6 +119,11 @@ func (m *Machine) appendSections(dst []byte) []byte {
 	if flags&sectionLasting != 0 {
 		dst = binary.AppendUvarint(dst, m.countLasting())
 	}
+	if flags&sectionReturned != 0 {
+		for _, g := range m.groups {
+			dst = g.returned.append(dst)
+		}
+	}
 	return dst
 }
 
@@ -146,6 +155,11 @@ func (m *Machine) decodeSections(d *wire.Decoder) {
 	}
 	if m.expiringEnd = m.end; flags&sectionLasting != 0 {
 		m.expiringEnd -= d.Limited(m.end - m.start)
+	}
+	if flags&sectionReturned != 0 && !d.Bad {
+		for _, g := range m.groups {
+			g.decodeReturned(d, m.end)
+		}
 	}
 	d.Check(flags == m.sections())
 }
