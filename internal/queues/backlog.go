@@ -14,7 +14,6 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
-	"github.com/millrace-mq/millrace/internal/cluster/replicas"
 	"github.com/millrace-mq/millrace/internal/cluster/replog"
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/platform/clock"
@@ -39,6 +38,7 @@ type backlogSet struct {
 	ended, confirmed atomic.Uint64
 	wake             chan struct{}                        // signals endBacklogs; capacity 1
 	reportDeletion   atomic.Pointer[func(string, uint64)] // see OnBacklogDeleted
+	claims           claimOrder
 
 	mu        sync.Mutex
 	abandoned []string // backlogs whose last subscriber on this node has just left
@@ -362,31 +362,6 @@ func (qs *Set) CountMembers(names []string) (counts []int, isComplete bool) {
 		}
 	})
 	return counts, isAnswered && shards == math.MaxUint64
-}
-
-// Claim settles a message of the backlog with the given ID for a claimant, and calls done, on any
-// goroutine, with whether no other claimant has come first. It retries until it knows that, or the
-// Set stops. After a final claim, Unclaim leaves the message with its claimant.
-func (qs *Set) Claim(id, offset, claimant uint64, isFinal bool, done func(isWon bool)) {
-	q, hasEnded := qs.findBacklogByID(id)
-	if hasEnded {
-		done(true)
-		return
-	}
-	finish := replog.ProposerFunc(func(o replog.Outcome) {
-		if r := replicas.ResultOf(&o); o.Err == nil && r.Err == nil {
-			done(r.Value != 0)
-		} else if qs.stopping.Err() == nil {
-			time.AfterFunc(retryPause*time.Millisecond, func() { qs.Claim(id, offset, claimant, isFinal, done) })
-		}
-	})
-	err := replog.ErrNotLeader // causes a retry if the backlog is not open here yet
-	if q != nil {
-		err = q.Partitions[0].log.Propose(partition.AppendClaim(nil, qs.clock.Now(), offset, claimant, isFinal), true, finish)
-	}
-	if err != nil {
-		finish(replog.Outcome{Err: err})
-	}
 }
 
 // findBacklogByID returns nil if the backlog has ended, or is not open on this node yet.

@@ -5,6 +5,8 @@ import (
 	"slices"
 	"testing"
 	"time"
+
+	"github.com/millrace-mq/millrace/test/tier"
 )
 
 func TestWorkerScenes(t *testing.T) {
@@ -70,5 +72,24 @@ func TestMemberReturnsMessagesOnLowDisk(t *testing.T) {
 	}
 	if checkPlan(t, p); received == 0 {
 		t.Error("the member has received nothing for a second")
+	}
+}
+
+// The backlog's leader fails while several claims of a member are undecided.
+func TestClaimsKeepTheirOrderThroughFailover(t *testing.T) {
+	tier.SkipInGate(t, "runs long plans")
+	if delegate(t) {
+		return
+	}
+	for _, kind := range []faultKind{kill, cutNode} {
+		p := newHashedGroupPlan(3, 1, 0, 0)
+		p.Length = 20 * time.Second
+		for i := range 6 {
+			p.Faults = append(p.Faults, Fault{Kind: kind, At: time.Duration(3+3*i) * time.Second, For: time.Second, From: i % p.Nodes})
+		}
+		for node := range p.Nodes {
+			p.Faults = append(p.Faults, Fault{Kind: slow, At: 2 * time.Second, For: p.Length, By: 10 * time.Millisecond, From: node, To: (node + 1) % p.Nodes})
+		}
+		checkPlan(t, p)
 	}
 }
