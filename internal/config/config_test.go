@@ -173,7 +173,7 @@ func TestLoadRejectsInvalidSettings(t *testing.T) {
 		{"scalar for listeners", "listeners: 5\n", "", "", "listeners: expected a section"},
 		{"two documents", "log: {}\n---\nlog: {}\n", "", "", "found a second YAML document; the file must contain only one"},
 		{"listener without type", "listeners:\n  a: {address: ':1'}\n", "", "",
-			`millrace.yaml:2: listeners.a.type: "" is not valid (accepted: mqtt, mqtts, ws, wss, unix)`},
+			`millrace.yaml:2: listeners.a.type: missing value (accepted: mqtt, mqtts, ws, wss, unix)`},
 		{"TLS without certificate", "listeners:\n  a: {type: mqtts, tls: {key: k}}\n", "", "",
 			"millrace.yaml:2: listeners.a.tls.cert: missing value; a TLS listener needs a certificate"},
 		{"certificate without TLS", "listeners:\n  a:\n    type: mqtt\n    tls: {cert: c}\n", "", "",

@@ -282,6 +282,9 @@ func (f schemaField) rangeProblem() string {
 				return ""
 			}
 		}
+		if f.value.String() == "" {
+			return fmt.Sprintf("missing value (accepted: %s)", f.accepted())
+		}
 		nearest := ""
 		if near := closestMatch(f.value.String(), strings.Split(one, "|")); near != "" {
 			nearest = "; closest match: " + near
