@@ -20,7 +20,7 @@ import (
 // protocol versions of the previous release. Development builds used the versions below
 // firstProtocol.
 const (
-	firstProtocol  = 23
+	firstProtocol  = 24
 	oldestProtocol = firstProtocol
 	newestProtocol = firstProtocol
 )

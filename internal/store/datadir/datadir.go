@@ -64,7 +64,7 @@ const (
 // highest feature level that the node has ever supported. A version that supports only a lower
 // level refuses to open the directory. A node therefore never goes back to a lower level. Other
 // nodes rely on this when they raise the level of the cluster.
-const Format = 11
+const Format = 12
 
 // FileNames returns the possible names of the Users or Rules file, one for each file format.
 func FileNames(name string) []string { return []string{name, name + ".yaml", name + ".json"} }
