@@ -65,6 +65,10 @@ func starts(t *testing.T, objects string) {
 			case slices.Contains(c.Args, "apply"): // the test on Kubernetes runs it
 				hasApplyJob = true
 			default:
+				// A rollback can lower the number of replicas too.
+				if hooks := o.Metadata.Annotations["helm.sh/hook"]; !strings.Contains(hooks, "pre-rollback") {
+					t.Errorf("the Job that removes surplus nodes runs only at %s", hooks)
+				}
 				prepare(t, dir, c.Args...)
 			}
 			for _, e := range c.Env {
@@ -86,9 +90,10 @@ func starts(t *testing.T, objects string) {
 
 // object holds the fields of a Kubernetes object that the test uses.
 type object struct {
-	Kind string
-	Data map[string]string
-	Spec struct {
+	Kind     string
+	Metadata struct{ Annotations map[string]string }
+	Data     map[string]string
+	Spec     struct {
 		Template struct {
 			Spec struct {
 				Containers []struct {

@@ -50,10 +50,7 @@ func TestKubernetes(t *testing.T) {
 	if text := m.millrace("config", "export", token); !strings.Contains(text, limit) {
 		t.Errorf("the upgrade has not applied its value:\n%s", text)
 	}
-	m.step("rollback", func() {
-		m.run("in", "helm", "rollback", "broker", "--wait", "--timeout", "180s")
-		m.settle()
-	})
+	m.step("rollback", m.rollBack)
 	if text := m.millrace("config", "export", token); strings.Contains(text, limit) || !strings.Contains(text, "partitions: 12") {
 		t.Errorf("the rollback has not restored the values:\n%s", text)
 	}
@@ -69,6 +66,13 @@ func TestKubernetes(t *testing.T) {
 		m.millrace("cluster", "rebalance", token)
 	})
 	m.step("from 5 to 3", func() { m.helm("upgrade", "--reuse-values", "--set", "replicas=3") })
+	m.step("to 5 and back", func() {
+		m.helm("upgrade", "--reuse-values", "--set", "replicas=5")
+		m.rollBack()
+	})
+	if text := m.millrace("cluster", "status", token); strings.Contains(text, "broker-millrace-3") {
+		t.Errorf("the rollback has not removed the surplus nodes:\n%s", text)
+	}
 	if now := m.kubectl("get", "pods", "-o", names, "-l", "app.kubernetes.io/name=millrace"); now != pods {
 		t.Errorf("nodes that stay were restarted: pods %s, and then %s", pods, now)
 	}
@@ -145,6 +149,13 @@ func (m *machine) up() {
 func (m *machine) helm(what string, args ...string) {
 	m.t.Helper()
 	m.run(append([]string{"in", "helm", what, "broker", chart, "--wait", "--timeout", "180s"}, args...)...)
+	m.settle()
+}
+
+// rollBack returns to the previous revision of the release, and waits until it is ready.
+func (m *machine) rollBack() {
+	m.t.Helper()
+	m.run("in", "helm", "rollback", "broker", "--wait", "--timeout", "180s")
 	m.settle()
 }
 

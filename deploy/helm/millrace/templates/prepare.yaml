@@ -2,7 +2,7 @@
 {{- $name := include "millrace.name" . -}}
 {{- $job := printf "%s-prepare" $name -}}
 {{- $secret := include "millrace.secret" . -}}
-{{- $when := "helm.sh/hook: pre-install,pre-upgrade\nhelm.sh/hook-delete-policy: before-hook-creation,hook-succeeded" -}}
+{{- $when := "helm.sh/hook: pre-install,pre-upgrade,pre-rollback\nhelm.sh/hook-delete-policy: before-hook-creation,hook-succeeded" -}}
 apiVersion: v1
 kind: ServiceAccount
 metadata:
