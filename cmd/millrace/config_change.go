@@ -27,8 +27,9 @@ const configPath = "/api/v1/config"
 // configChangeCommand holds the flags of a command that changes the cluster settings.
 type configChangeCommand struct {
 	adminCommand
-	change      admin.ConfigChange
-	isConfirmed bool
+	change           admin.ConfigChange
+	isConfirmed      bool
+	skipsUnconfirmed bool
 }
 
 // bindChange is like bind. prepare fills in the change, which the command then previews and
@@ -87,6 +88,9 @@ func (a *configChangeCommand) apply(c *cobra.Command) error {
 		given = admin.ConfirmsRisks
 	}
 	if question := preview.Unconfirmed(given); question != "" {
+		if a.skipsUnconfirmed && !a.isConfirmed {
+			return a.printResult(preview, "the change needs a confirmation; nothing was applied")
+		}
 		if err := confirm(c, a.isConfirmed, "%s", question); err != nil && len(preview.Losses) == 0 {
 			return errors.New(strings.Replace(err.Error(), "pass --yes", "pass --confirm-risks or --yes", 1))
 		} else if err != nil {
@@ -175,7 +179,7 @@ func (a *configChangeCommand) attachFiles(settings config.Document, contents map
 
 func configApplyCommand() *cobra.Command {
 	a := new(configChangeCommand)
-	return a.bindChange(&cobra.Command{
+	c := a.bindChange(&cobra.Command{
 		Use: "apply [FILE]", Short: "Replace the cluster settings with those of a file", Args: argRange(0, 1),
 		Long: `Replace the cluster settings with those of a configuration file, including the password file and
 the ACL rules that it names. Settings that the file omits return to their defaults. The file's
@@ -189,6 +193,8 @@ The command asks unless the change is known to be harmless. In a script, pass --
 confirm everything but a loss of messages.`,
 		Example: "  millrace config apply millrace.yaml\n  millrace config apply millrace.yaml --confirm-risks -m 'raise the limits'",
 	}, a.readFile)
+	c.Flags().BoolVar(&a.skipsUnconfirmed, "skip-unconfirmed", false, "if the change needs a confirmation, apply nothing and exit with status 0")
+	return c
 }
 
 func configDiffCommand() *cobra.Command {

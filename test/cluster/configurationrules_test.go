@@ -142,6 +142,7 @@ func TestChangesAskUnlessTheyAreHarmless(t *testing.T) {
 	} {
 		no.mustRun(t, 0, false, "config "+change, "pass --confirm-risks or --yes")
 	}
+	no.mustRun(t, 0, true, "config apply --skip-unconfirmed "+w.write("defaults.yaml", "{}"), "nothing was applied")
 	no.mustRun(t, 0, false, "config apply --yes "+w.write("empty.yaml", "# a failed template\n"), "is empty")
 	no.mustRun(t, 0, false, "config set --confirm-risks "+orders+"max_depth=1 "+orders+"overflow=drop_oldest", "drops 2 messages of orders; pass --yes")
 	worker := no.joinPersistent(0, "worker", 3600)

@@ -51,6 +51,11 @@ func TestKubernetes(t *testing.T) {
 		t.Errorf("the upgrade has not applied its value:\n%s", text)
 	}
 	m.step("rollback", m.rollBack)
+	// The lower limit needs a confirmation. "status" exits with an error while there is an alarm.
+	if text, _ := m.command("in", "kubectl", "exec", "broker-millrace-0", "--", "/millrace", "status", token).CombinedOutput(); !bytes.Contains(text, []byte("config_unapplied")) {
+		t.Errorf("no alarm reports the settings that the rollback has not applied:\n%s", text)
+	}
+	m.millrace("config", "apply", "--confirm-risks", token)
 	if text := m.millrace("config", "export", token); strings.Contains(text, limit) || !strings.Contains(text, "partitions: 12") {
 		t.Errorf("the rollback has not restored the values:\n%s", text)
 	}

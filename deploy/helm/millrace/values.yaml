@@ -23,13 +23,13 @@ config:
     # docs/security/authentication.md.
     anonymous: "true"
 
-# Run a Job before each install and upgrade (with Helm or Argo CD). The Job creates the Secret
+# Run a Job before each install, upgrade and rollback (with Helm or Argo CD). The Job creates the Secret
 # RELEASE-millrace if it does not exist. Before a scale-down, it moves replicas off the nodes that will be
 # removed. It has permission to read and create Secrets and to delete the volume claims of removed nodes. If
 # you disable it, do both steps manually (see docs/get-started/kubernetes.md).
 prepare: true
 # In a cluster, run a Job after each upgrade and rollback that applies the cluster settings in config. It replaces changes
-# that were made with `millrace config set` or the dashboard.
+# that were made with `millrace config set` or the dashboard. A rollback applies only settings that need no confirmation.
 applyConfig:
   enabled: true
   # If false, the Job fails unless a change is known to be harmless. For example, it fails for any access setting.
