@@ -267,17 +267,31 @@ func (con *Connectors) Try(ctx context.Context, name string) (string, error) {
 			defer cancel()
 			result, err := c.tryAddresses(ctx)
 			if err == nil {
-				for _, k := range c.keepers() {
-					if k.currentState().Error != "" {
-						wake.Signal(k.retry)
-					}
-				}
+				c.endBackoff()
 				err = c.awaitRecovery(ctx)
 			}
 			return result, err
 		}
 	}
 	return "", ErrNotFound
+}
+
+// EndBackoff makes the named connector retry its failed connections on this node at once. It does
+// nothing if there is no such connector.
+func (con *Connectors) EndBackoff(name string) {
+	for _, c := range con.list() {
+		if c.Name == name {
+			c.endBackoff()
+		}
+	}
+}
+
+func (c *connector) endBackoff() {
+	for _, k := range c.keepers() {
+		if k.currentState().Error != "" {
+			wake.Signal(k.retry)
+		}
+	}
 }
 
 // findDeliveryFailure returns the error of an outbound connection that is down on this node, or

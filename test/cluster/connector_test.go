@@ -275,3 +275,32 @@ func TestFormerLeaderSkipsSettledMessages(t *testing.T) {
 		t.Errorf("%q came", came)
 	}
 }
+
+// A successful test ends the backoff of a connector, whichever node gets the request.
+func TestConnectorTestEndsBackoffOnOtherNodes(t *testing.T) {
+	tier.SkipInGate(t, "waits for a long backoff")
+	var lastAttempt atomic.Int64
+	recovered := make(chan struct{})
+	recoverEndpoint := sync.OnceFunc(func() { close(recovered) })
+	endpoint := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		select {
+		case <-recovered:
+		default:
+			w.WriteHeader(http.StatusServiceUnavailable)
+			// The next backoff is then longer than the test waits for the connector.
+			if last := lastAttempt.Swap(time.Now().UnixMilli()); last != 0 && time.Since(time.UnixMilli(last)) > 4*time.Second {
+				recoverEndpoint()
+			}
+		}
+	}))
+	t.Cleanup(endpoint.Close)
+	no := start(t, 3, "connectors.hook.url="+endpoint.URL, "connectors.hook.out=data")
+	sender := no.sender(0)
+	no.publishNumbered(t, 0, "data", 1)
+	select {
+	case <-recovered:
+	case <-within(t).Done():
+		t.Fatal("the connector never backed off for long")
+	}
+	no.mustRun(t, (sender+1)%3, true, "connector test hook")
+}

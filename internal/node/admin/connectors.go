@@ -246,6 +246,8 @@ func (a *api) testConnector(ctx context.Context, in *ConnectorParams) (out Tried
 	} else if err != nil {
 		return out, Conflict(err) // the failure is the test's result
 	}
+	// Other nodes may run the connector. One that does not respond retries after its backoff.
+	_, _, _ = callNodes(ctx, &a.NodeComponents, peerCall{method: "EndBackoff"}, &in.Connector, a.localEndBackoff)
 	for end := time.Now().Add(recoveryWait); ; {
 		d, err := a.connectorDetail(ctx, in)
 		if err != nil || d.State != "waiting" {
@@ -255,6 +257,11 @@ func (a *api) testConnector(ctx context.Context, in *ConnectorParams) (out Tried
 			return out, Conflict(fmt.Errorf("a test connection succeeded, but the connector is failing: %s", d.Error))
 		}
 	}
+}
+
+func (nc *NodeComponents) localEndBackoff(_ context.Context, name *string) (*struct{}, error) {
+	nc.Connectors.EndBackoff(*name)
+	return &struct{}{}, nil
 }
 
 func (a *api) syncConnector(ctx context.Context, in *ConnectorParams) (out Synced, err error) {
