@@ -129,6 +129,7 @@ func (no *nodes) checkOverflowIsCounted(t *testing.T) {
 
 // The backlog of a shared subscription is counted as dropped when its last member's session ends.
 func (no *nodes) lastMemberLeaves(t *testing.T) {
+	no.mustRun(t, 0, true, "config set --confirm-risks limits.group_backlog_expiry=1s")
 	ctx := within(t)
 	o := client.Options{ClientID: "last", CleanStart: true}
 	o.Properties.SessionExpiry, o.Properties.Has = 60, o.Properties.Has.With(mqtt.PropSessionExpiry)

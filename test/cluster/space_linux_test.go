@@ -179,6 +179,7 @@ func startFilling(t *testing.T, n int, store, release string) *filling {
 		f.topic, f.filter = "$queue/data", "$queue/data"
 	case "backlog":
 		f.filter = "$share/workers/data"
+		settings = append(settings, "limits.group_backlog_expiry=1s") // after the release "delete"
 	case "connector":
 		endpoint := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 			if !f.isEndpointUp.Load() {
