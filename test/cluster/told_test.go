@@ -37,6 +37,8 @@ func (l *outcomeLog) publish(ctx context.Context, publisher int, version mqtt.Ve
 		p := mqtt.Publish{Topic: []byte("$queue/orders/" + name), Payload: []byte(name), QoS: 1}
 		if version == mqtt.V5 {
 			p.Properties.AddUser("dedup-id", name)
+		} else {
+			p.QoS = 2 // when a leader fails, the node itself may repeat a QoS 1 message without a dedup-id
 		}
 		limit, cancel := context.WithTimeout(context.Background(), testTimeout)
 		for sent := 0; limit.Err() == nil; {
