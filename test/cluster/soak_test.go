@@ -198,6 +198,10 @@ func (s *soak) checkGrowth() {
 		return values[len(values)/2]
 	}
 	for _, g := range soakGauges {
+		if g.metric == "" {
+			s.checkDiskUse(s.series[g.title])
+			continue
+		}
 		for i, points := range s.series[g.title] {
 			middle, last := third(points, 1), third(points, 2)
 			s.t.Logf("node %d: %s: %.0f in the middle third, %.0f in the last", i+1, g.title, middle, last)
@@ -205,6 +209,26 @@ func (s *soak) checkGrowth() {
 				s.t.Errorf("node %d: %s: grew by more than 10%%", i+1, g.title)
 			}
 		}
+	}
+}
+
+// checkDiskUse compares the largest data directory of the last third with that of the time before.
+// Medians would not do. The log adapts its segment size to the write rate, so a node's directory
+// alternates between two sizes, and can stay at either for much of a third.
+func (s *soak) checkDiskUse(byNode *[3][]chart.Point) {
+	var earlier, last float64
+	for _, points := range byNode {
+		for i, p := range points {
+			if i < len(points)*2/3 {
+				earlier = max(earlier, p.Y)
+			} else {
+				last = max(last, p.Y)
+			}
+		}
+	}
+	s.t.Logf("the largest data directory had %.0f MiB in the first two thirds, and %.0f MiB in the last", earlier, last)
+	if last > 1.1*earlier {
+		s.t.Error("the disk use grew by more than 10%")
 	}
 }
 
