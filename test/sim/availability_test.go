@@ -142,7 +142,8 @@ func TestReadyNodeHasCaughtUp(t *testing.T) {
 			if delegate(t) {
 				return
 			}
-			checkPlan(t, &Plan{Seed: 1, Nodes: 3, plant: func(w *World) {
+			const messages, size = 400, 200 << 10
+			checkPlan(t, &Plan{Seed: 1, Nodes: 3, leftBytes: messages * size, plant: func(w *World) {
 				c, _ := w.dial(&PlannedClient{Name: "publisher"}, w.runCtx, client.Options{CleanStart: true})
 				defer c.Close()
 				publish := func(messages, size int) {
@@ -160,7 +161,7 @@ func TestReadyNodeHasCaughtUp(t *testing.T) {
 				if restarts {
 					w.stop(w.nodes[behind])
 				}
-				publish(400, 200<<10)
+				publish(messages, size)
 				if restarts {
 					w.start(w.nodes[behind])
 				} else {

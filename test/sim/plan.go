@@ -35,6 +35,7 @@ type Plan struct {
 	SmallTurns  bool     // see node.WithSmallTurns
 
 	fakeSync    bool         // disks report a successful sync without persisting the data
+	leftBytes   int64        // payload bytes that script or plant stores and does not consume
 	script      func(*World) // runs in addition to the planned clients
 	plant       func(*World) // alters the recorded events before the checks, to test the checker
 	plantStatus func(*World) // like plant, for checkStatuses

@@ -62,8 +62,9 @@ func (m *Machine) tableBytes() int64 {
 }
 
 // boundLiveBytes returns an upper bound for the live data at the end of a plan with clients. They
-// have then received everything, so only the history has messages.
+// have then received everything, so only the history and Plan.leftBytes remain.
 func (w *World) boundLiveBytes() (bytes int64) {
+	bytes = w.plan.leftBytes
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for _, m := range w.messages {
