@@ -325,6 +325,7 @@ func (d *durableSession) applyLocked(w *Worker, a *afterCommitAction) bool {
 			c.sess.DropHeld(a.id, a.number) // the publisher has been notified of the failure
 			c.pumpSoon(d.b)                 // the in-flight window has space again
 		} else if claim != nil {
+			claim.SetUnderWay(true)
 			d.beginClaim(claim, a.id, a.number, false)
 		} else if del, m, ok := c.sess.Release(w.turn.Now(), a.id, a.number); ok && c.activeConn != nil {
 			w.Send(c, m, &del)

@@ -2,6 +2,7 @@ package broker
 
 import (
 	"github.com/millrace-mq/millrace/internal/protocol/drop"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 )
@@ -9,8 +10,8 @@ import (
 // messageClaim is a task that decides whether a session may send a QoS 2 message that it has stored
 // from the backlog of a shared subscription. After a failure, another member may have stored the
 // same message, and only the first claim wins. The task runs twice on the client's event loop: once
-// to make the claim, and once to apply the result. If the client has disconnected meanwhile, the
-// task returns the message to the backlog, and runs a third time.
+// to make the claim, and once to apply the result. If the connection or the session has ended
+// meanwhile, the task returns the message to the backlog, and runs a third time.
 type messageClaim struct {
 	d      *durableSession
 	claim  *session.Claim
@@ -41,7 +42,7 @@ func (m *messageClaim) RunTask(t *netpoll.Turn) {
 	}
 	w := d.b.worker(t)
 	c.mu.Lock()
-	if unsent := c.sess.AbandonedMessage(m.id, m.number); unsent != nil && m.isWon && !m.isFinal && !d.shard.Closed() {
+	if unsent := m.findUnsent(); unsent != nil && m.isWon && !m.isFinal {
 		unsent = unsent.Keep()
 		c.mu.Unlock()
 		d.b.queues.Unclaim(m.claim, unsent, func(isKept bool) {
@@ -51,14 +52,34 @@ func (m *messageClaim) RunTask(t *netpoll.Turn) {
 		})
 		return
 	}
+	m.claim.SetUnderWay(false)
+	if orphan := m.claim.Orphan(); orphan != nil {
+		orphan.Message.Release()
+		w.endLease(c, orphan.Lease)
+	}
 	switch {
-	case d.ending && m.isWon:
-		w.ReportDrop(drop.Event{Reason: drop.SessionEnded, To: drop.Client(c.id()), Count: 1})
-	case !d.ending && !d.shard.Closed(): // otherwise the next owner repeats the claim
+	case m.hasSession():
 		m.apply(w)
+	case d.ending && m.isWon: // if the session has moved instead, its next owner repeats the claim
+		w.ReportDrop(drop.Event{Reason: drop.SessionEnded, To: drop.Client(c.id()), Count: 1})
 	}
 	c.mu.Unlock()
 	w.afterAcks()
+}
+
+// hasSession reports whether the client still has the session that made the claim, even if that is
+// being deleted from its shard. The caller must hold the client's mutex.
+func (m *messageClaim) hasSession() bool { return m.d.c.durable == m.d && !m.d.shard.Closed() }
+
+// findUnsent returns the message if it belongs back in the backlog, because its connection or its
+// session has ended. The caller must hold the client's mutex.
+func (m *messageClaim) findUnsent() *message.Message {
+	if orphan := m.claim.Orphan(); orphan != nil {
+		return orphan.Message
+	} else if !m.hasSession() {
+		return nil
+	}
+	return m.d.c.sess.AbandonedMessage(m.id, m.number)
 }
 
 // apply sends or discards the message. The caller must hold the client's mutex.

@@ -1,11 +1,13 @@
 package sim
 
 import (
+	"fmt"
 	"math/rand/v2"
 	"slices"
 	"testing"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/test/tier"
 )
 
@@ -48,6 +50,70 @@ func TestReturnedMessagesKeepTheirOrder(t *testing.T) {
 				p.Faults = append(p.Faults, Fault{Kind: slowDisk, At: 2 * time.Second, For: p.Length, By: 500 * time.Millisecond, From: node})
 			}
 			checkPlan(t, p)
+		}
+	}
+}
+
+// A member ends its subscription or its session while claims are undecided. The messages that it
+// was not sent must reach the other member, and in order.
+func TestLeavingMemberReturnsItsMessages(t *testing.T) {
+	for name, endsSession := range map[string]bool{"clean start": true, "unsubscribe": false} {
+		t.Run(name, func(t *testing.T) {
+			if delegate(t) {
+				return
+			}
+			for _, nodes := range []int{1, 3} {
+				p := newHashedGroupPlan(nodes, 1, 0, 0)
+				p.Length = 2 * time.Second
+				for i := 1; i < 4; i++ { // the members divide the topics
+					publisher := p.Clients[0]
+					publisher.Name, publisher.Topic, publisher.Interval = fmt.Sprint("source", i), fmt.Sprint("t/", i), 20*time.Millisecond
+					p.Clients = append(p.Clients, publisher)
+				}
+				for node := range p.Nodes {
+					p.Faults = append(p.Faults, Fault{Kind: slowDisk, At: time.Second, For: 3 * time.Second, By: 500 * time.Millisecond, From: node})
+				}
+				worker := p.Clients[1]
+				worker.Name, worker.Node = "worker", nodes-1
+				p.script = func(w *World) { restartWorker(w, &worker, endsSession) }
+				checkPlan(t, p)
+			}
+		})
+	}
+}
+
+// restartWorker runs a member that restarts often. If endsSession is set, each connection takes
+// over the previous one with Clean Start. Otherwise the member unsubscribes and disconnects.
+func restartWorker(w *World, p *PlannedClient, endsSession bool) {
+	session := client.NewSession()
+	for n := 0; ; n++ {
+		if endsSession {
+			session = client.NewSession()
+		}
+		o := p.session(client.Options{Session: session})
+		o.CleanStart = endsSession
+		c, node := w.dial(p, w.runCtx, o)
+		if c == nil {
+			return
+		}
+		v := &subscriberConnection{client: p, node: node}
+		w.mu.Lock()
+		w.connections = append(w.connections, v)
+		w.mu.Unlock()
+		go func() { // exits when the connection or the run ends
+			defer c.Close()
+			for m, err := c.Receive(w.runCtx); err == nil; m, err = c.Receive(w.runCtx) {
+				w.recordDelivery(v, m)
+			}
+		}()
+		if w.publishCtx.Err() != nil || c.SubscribeAll(w.runCtx, p.buildSubscribe()) != nil {
+			return
+		}
+		w.sleep(time.Duration(150+7*n) * time.Millisecond)
+		if !endsSession {
+			_, _ = c.Unsubscribe(w.runCtx, p.Topic) // no fault closes the connection
+			_ = c.Disconnect(nil)
+			w.sleep(100 * time.Millisecond)
 		}
 	}
 }

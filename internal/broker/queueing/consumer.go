@@ -197,13 +197,18 @@ func (c *clientConsumers) Leave(returned []session.ReturnedMessage, reason broke
 		// The remaining leases of a member are QoS 2 messages on their way back to the backlog. It
 		// attaches again only when they have arrived, because later messages would overtake them.
 		cs.isReturning = cs.isMember() && cs.leased > 0
+		// A member that will not return keeps those leases too, so that their keys do not move yet.
+		if cs.isReturning && reason != broker.SessionMoved && (cs.isUnsubscribed || reason == broker.SessionEnded) {
+			returned = append(returned, cs.unsubscribeMember())
+			continue
+		}
 		leaving := &leavingConsumer{cs, reason}
 		if cs.isUnsubscribed {
 			leaving.reason = broker.SessionEnded
 		}
 		returned = append(returned, session.ReturnedMessage{Source: leaving})
 	}
-	c.list = slices.DeleteFunc(c.list, func(cs *consumer) bool { return cs.isUnsubscribed })
+	c.list = slices.DeleteFunc(c.list, func(cs *consumer) bool { return cs.isUnsubscribed && !cs.isReturning })
 	c.blocked, c.reserved = nil, nil
 	if reason != broker.SessionOffline {
 		c.client.SetConsumers(nil)

@@ -193,7 +193,8 @@ func (c *consumer) serveFirst(g *clientConsumers, p *queues.Partition) {
 // Settling implements broker.QueueLeaseSource.
 func (c *consumer) Settling(oldest bool, now int64) {
 	g := consumersOf(c.client)
-	if g == nil {
+	if g == nil { // the session has ended, but a member may have been returning the message
+		c.leased--
 		return
 	}
 	g.stuck = (blockedMessagePosition{})

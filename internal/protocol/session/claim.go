@@ -10,7 +10,23 @@ type Claim struct {
 	// These fields are not stored. isAbandoned is set if the connection for which the message was
 	// leased has ended before the claim was decided.
 	isWon, isAbandoned bool
+	isUnderWay         bool    // see SetUnderWay
+	orphan             *Orphan // see Orphan
 }
+
+// An Orphan is an unsent message whose session has ended while its claim was undecided. The claim
+// can still win, which settles the message in its backlog. The claimant must then give it back.
+type Orphan struct {
+	Message *message.Message // the claimant must release it
+	Lease   SettledDelivery  // the claimant must end it
+}
+
+// SetUnderWay records whether a claimant is deciding the claim, and will take care of its Orphan.
+// Like Orphan, it needs the lock that guards the session.
+func (c *Claim) SetUnderWay(isUnderWay bool) { c.isUnderWay = isUnderWay }
+
+// Orphan returns what TakeShared has left to the claimant, or nil.
+func (c *Claim) Orphan() *Orphan { return c.orphan }
 
 // WonClaim returns the claim of a message that needs no decision, because its session has no
 // Journal.

@@ -30,7 +30,7 @@ type ReturnedMessage struct {
 //     member of a shared subscription group ([MQTT-4.8.2-4], [MQTT-4.8.2-5]). A leased QoS 2
 //     message is the exception: it is removed, but only once the session has ended. Until then, the
 //     client may have stored the packet identifier and would treat another message with that
-//     identifier as a duplicate.
+//     identifier as a duplicate. If its claim is under way, it becomes an Orphan instead.
 func (s *Session) TakeShared(ended bool) []ReturnedMessage {
 	o := s.out
 	if o == nil {
@@ -44,6 +44,11 @@ func (s *Session) TakeShared(ended bool) []ReturnedMessage {
 		if source := sl.more.source(); sl.ownsLeased() {
 			taken = append(taken, ReturnedMessage{Source: source, Token: sl.lease(), QoS: sl.qos, Sent: true, IsKept: true})
 			sl.token = 0
+		} else if ended && sl.token != 0 && sl.awaitsClaim() && sl.more.Claim.isUnderWay {
+			sl.more.Claim.orphan = &Orphan{Message: sl.m, Lease: SettledDelivery{Token: sl.lease(), Source: source}}
+			s.journalDrop(&sl.outboundMessage, id)
+			o.detachMessage(sl)
+			o.remove(id)
 		} else if source != nil && returnsToSource(sl, ended) {
 			taken = append(taken, ReturnedMessage{Message: sl.m, Source: source, Token: sl.lease(), QoS: sl.qos, Sent: true, Oldest: id == oldest})
 			s.journalDrop(&sl.outboundMessage, id)
