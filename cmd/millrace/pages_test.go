@@ -197,9 +197,13 @@ func (b codeBlock) isConfiguration() bool {
 
 // Every configuration snippet in the documentation is valid.
 func TestDocumentedConfigurationIsValid(t *testing.T) {
+	secret := filepath.Join(t.TempDir(), "secret") // stands in for the reader's token file
+	if err := os.WriteFile(secret, []byte("0123456789abcdef0123456789abcdef"), 0o600); err != nil {
+		t.Fatal(err)
+	}
 	seen := 0
 	for page, text := range pages(t) {
-		for _, b := range codeBlocks(text) {
+		for _, b := range codeBlocks(strings.ReplaceAll(text, "${file:/etc/millrace/admin.token}", "${file:"+secret+"}")) {
 			if !b.isConfiguration() {
 				continue
 			}
