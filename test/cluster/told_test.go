@@ -38,7 +38,8 @@ func (l *outcomeLog) publish(ctx context.Context, publisher int, version mqtt.Ve
 		if version == mqtt.V5 {
 			p.Properties.AddUser("dedup-id", name)
 		} else {
-			p.QoS = 2 // when a leader fails, the node itself may repeat a QoS 1 message without a dedup-id
+			// When a leader fails, the node itself may repeat a QoS 1 message without a dedup-id.
+			p.QoS = 2
 		}
 		limit, cancel := context.WithTimeout(context.Background(), testTimeout)
 		for sent := 0; limit.Err() == nil; {

@@ -125,7 +125,7 @@ func TestMemberReturnsMessagesOnLowDisk(t *testing.T) {
 		return
 	}
 	const s = time.Second
-	p := newHashedGroupPlan(1, 1, 95*time.Millisecond, 300*time.Millisecond) // the member falls behind
+	p := newHashedGroupPlan(1, 1, 95*time.Millisecond, 300*time.Millisecond) // it falls behind
 	p.Length = 8 * s
 	p.Faults = []Fault{{Kind: slowDisk, At: 2 * s, For: 8 * s, By: s / 2}, {Kind: lowDisk, At: 5 * s, For: 5 * s}}
 	received := 0

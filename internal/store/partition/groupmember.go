@@ -34,7 +34,7 @@ type groupDispatchState struct {
 	admittedEnd   uint64          // returnedEnd at the last call of admitReturned
 	nextLocation  messageLocation // read position for first deliveries
 	retryLocation messageLocation // read position for redeliveries and dead letters
-	ready         offsetHeap      // deliverable messages that were returned, or have offsets below next
+	ready         offsetHeap      // deliverable messages: returned ones, and those below next
 	waiting       timerHeap
 	members       []*GroupMember
 	joinedFilter  string // the group's filter when the members joined

@@ -61,7 +61,7 @@ func (h *heapOf[T]) heapify() {
 type pendingDelivery struct {
 	offset uint64
 	count  uint32 // number of deliveries so far
-	lead   uint32 // distance from the message's first offset, if it was returned; see returnedMessage
+	lead   uint32 // offset minus returnedMessage.firstOffset, or 0 if it was not returned
 }
 
 // before reports whether d was first stored before o.
