@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/internal/platform/telemetry"
+	"github.com/millrace-mq/millrace/internal/protocol/drop"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/protocol/presence"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
@@ -303,8 +304,12 @@ func (p *Publication) route() int {
 		n, p.forwarded = n+nodes, p.forwarded || nodes > 0
 	}
 	for _, g := range groups {
-		if !p.deliverToMember(g) && !p.storeInBacklog(KeyOf(g)) && p.w.peers != nil {
+		switch {
+		case p.deliverToMember(g) || p.storeInBacklog(KeyOf(g)):
+		case p.w.peers != nil:
 			p.w.peers.ForwardToMember(p, KeyOf(g))
+		default:
+			p.w.ReportDrop(drop.Event{Reason: drop.NoGroupMember, To: drop.SharedGroup(g.Name), Message: p.m})
 		}
 	}
 	p.end()

@@ -290,6 +290,23 @@ func TestBacklogNeedsARuleForItsWholeFilter(t *testing.T) {
 	}
 }
 
+// A standalone node counts a message that no member may receive, as a cluster does.
+func TestMessageWithoutAnEligibleMemberIsCounted(t *testing.T) {
+	g := groupRig{standalone(t), t, "fleet"}
+	const rules = `rules:\n  - {clients: backend, allow: all}\n  - {allow: all, topics: [fleet/open]}\n`
+	g.callAPI(within(t), 0, http.MethodPost, "/api/v1/config", `{"confirm_risks": true, "set": {"access.rules": "rules.yaml"}, "rules": "`+rules+`"}`)
+	member, backend := g.join(0, "member", 1, 0, 10), g.joinClean(0, "backend")
+	for _, topic := range []string{"fleet/closed", "fleet/open"} {
+		backend.Publish(wire.Publish{Topic: topic, Payload: "1", QoS: 1})
+	}
+	member.Message()
+	const want = `millrace_messages_dropped_total{reason="no_group_member"} 1` + "\n"
+	_, text, err := request(within(t), http.MethodGet, "http://"+g.admin[0]+"/metrics", "")
+	if !strings.Contains(string(text), want) {
+		t.Errorf("the metrics lack %q (%v)", want, err)
+	}
+}
+
 // A session that is resumed in the middle of its SUBSCRIBE gets a backlog only within its quota.
 func TestResumedSessionKeepsTheBacklogQuota(t *testing.T) {
 	no := standalone(t, "quotas.all.anonymous=true", "quotas.all.user.max_queues=1")

@@ -130,8 +130,9 @@ func (s *pendingSubscribe) finishMember(j *pendingQueueFilter) error {
 }
 
 // ensureBacklog creates the backlog that an existing subscription needs, if it is missing. That
-// happens after an import or an interrupted SUBSCRIBE. If a quota refuses the backlog, the next
-// attempt is at the client's next CONNECT. The caller must hold the client's mutex.
+// happens after an interrupted SUBSCRIBE, for which the client has received no SUBACK. If a quota
+// refuses the backlog, the group's messages are dropped and counted, and the next attempt is at the
+// client's next CONNECT or SUBSCRIBE. The caller must hold the client's mutex.
 func (q *Queues) ensureBacklog(cs *consumer) {
 	if cs.isCreating || cs.isOverQuota || !cs.client.NeedsBacklog(cs.sub) || q.set.FindBacklog(cs.sub.Filter) != nil {
 		return
