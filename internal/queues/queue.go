@@ -29,6 +29,9 @@ type Queue struct {
 	roundRobin    atomic.Uint64                      // counter that spreads messages without a key
 	deleted       atomic.Bool
 
+	// reconciled follows settings once Set.reconcile has tried to configure the partitions, and has
+	// applied the capture filters.
+	reconciled atomic.Pointer[catalog.QueueSettings]
 	// settingsPending is true while a partition has too few in-sync replicas to apply the queue's
 	// settings. The queue rejects publishes until they are applied.
 	settingsPending atomic.Bool

@@ -175,15 +175,28 @@ func (qs *Set) Policy() *Policy { return qs.policy.Load() }
 // AwaitCatalog waits until this node has tried to put the queues of its catalog into effect.
 func (qs *Set) AwaitCatalog(ctx context.Context) error {
 	for _, r := range qs.o.Replicas.Table().Queues {
-		if q := qs.find(r.Name); r.Declaration == nil && q == nil || q != nil && q.ID == r.ID && q.Settings().Equal(&r.Settings) {
-			continue
-		}
-		_, err := qs.await(ctx, func(done func(*Queue, error)) { qs.afterReconcile(r.ID, done) })
-		if err != nil && !errors.Is(err, catalog.ErrNotFound) {
-			return fmt.Errorf("queue %s: %w", r.Name, err)
+		// One wait may not suffice, because a running reconcile can have read an older catalog.
+		for r != nil && !qs.isReconciled(r) {
+			_, err := qs.await(ctx, func(done func(*Queue, error)) { qs.afterReconcile(r.ID, done) })
+			if errors.Is(err, catalog.ErrNotFound) {
+				break
+			} else if err != nil {
+				return fmt.Errorf("queue %s: %w", r.Name, err)
+			}
+			r = qs.o.Replicas.Table().FindQueue(r.Name)
 		}
 	}
 	return nil
+}
+
+// isReconciled reports whether reconcile has finished with the settings in r. A queue that is not
+// open counts as reconciled, unless the cluster settings declare it.
+func (qs *Set) isReconciled(r *catalog.QueueRecord) bool {
+	q := qs.find(r.Name)
+	if q == nil {
+		return r.Declaration == nil
+	}
+	return q.ID == r.ID && q.reconciled.Load().Equal(&r.Settings)
 }
 
 // setQuota passes the disk quota of the message history to Options.SetQuota if r describes the
@@ -312,8 +325,12 @@ func (qs *Set) reconcile(ctx context.Context) error {
 		}
 	}
 	qs.routeBacklogs(old, now)
-	qs.queues.Store(&now)
+	// Callers take a queue that they can find as ready, so its capture filters must apply first.
 	qs.rebuildCaptures(now)
+	for _, q := range now {
+		q.reconciled.Store(q.Settings())
+	}
+	qs.queues.Store(&now)
 	kept := make(map[uint64]bool, len(records))
 	for _, r := range records {
 		kept[r.ID] = true

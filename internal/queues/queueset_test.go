@@ -16,6 +16,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/cluster/replog"
 	"github.com/millrace-mq/millrace/internal/queues"
 	"github.com/millrace-mq/millrace/internal/store/partition"
+	"github.com/millrace-mq/millrace/topic"
 )
 
 func TestSettlementsSurviveRestart(t *testing.T) {
@@ -172,14 +173,53 @@ func (s *stubborn) Open(group uint64, m replog.StateMachine, r replicas.Replicat
 	return stubbornLog{l, s}, err
 }
 
+// isConfigure reports whether a command changes the settings of a partition.
+func isConfigure(command []byte) bool { return command[0] == 1 && command[1] == 7 }
+
 func (l stubbornLog) Propose(data []byte, essential bool, to replog.Proposer) error {
-	if l.of.refuses.Load() && data[0] == 1 && data[1] == 7 { // a configure command
+	if l.of.refuses.Load() && isConfigure(data) {
 		return replog.ErrBusy
 	}
 	if l.of.propose != nil {
 		return l.of.propose(l.ReplicatedLog, data, essential, to)
 	}
 	return l.ReplicatedLog.Propose(data, essential, to)
+}
+
+// AwaitCatalog must not return while the partitions are being configured, because the queue still
+// has its old capture filters then.
+func TestAwaitCatalogWaitsForCaptureFilters(t *testing.T) {
+	var isArmed atomic.Bool
+	configuring, proceed := make(chan struct{}), make(chan struct{})
+	logs := &stubborn{propose: func(l replicas.ReplicatedLog, data []byte, essential bool, to replog.Proposer) error {
+		if isConfigure(data) && isArmed.Swap(false) {
+			close(configuring)
+			<-proceed
+		}
+		return l.Propose(data, essential, to)
+	}}
+	r := newRigOf(t, replicas.Options{Logs: logs}, nil)
+	settings := *r.use("orders").Settings()
+	settings.MaxDepth, settings.Capture = 10, []string{"shop/#"}
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
+	defer cancel()
+	isArmed.Store(true)
+	if err := r.o.Replicas.Change(ctx, &catalog.Change{Alter: &catalog.AlterQueue{Name: "orders", Settings: settings}}); err != nil {
+		t.Fatal(err)
+	}
+	<-configuring
+	canceled, cancelNow := context.WithCancel(ctx)
+	cancelNow()
+	if err := r.AwaitCatalog(canceled); !errors.Is(err, context.Canceled) {
+		t.Errorf("AwaitCatalog returns %v before the settings are in effect", err)
+	}
+	close(proceed)
+	if err := r.AwaitCatalog(ctx); err != nil {
+		t.Fatal(err)
+	}
+	if found := r.Captures([]byte("shop/a"), new(topic.Matches[queues.Queue]), nil); len(found) != 1 {
+		t.Errorf("%d queues capture the topic, want 1", len(found))
+	}
 }
 
 // If a partition rejects new settings, Alter returns the error and the queue keeps running with all
