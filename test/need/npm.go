@@ -14,7 +14,7 @@ import (
 var installations sync.Map
 
 // NodeModules installs the npm packages in dir/package-lock.json, unless they are up to date. It
-// calls Missing if Node.js is not installed or the packages cannot be downloaded.
+// calls Missing if Node.js is missing or too old, or if the packages cannot be downloaded.
 func NodeModules(t testing.TB, dir string) {
 	t.Helper()
 	Program(t, "node")
