@@ -18,7 +18,7 @@ jobs:
     runs-on: ubuntu-24.04
     # The tests are written against Debian's servers. Some create network namespaces and mount file systems.
     container:
-      image: golang:1.26-bookworm
+      image: golang:1.27-bookworm
       options: --privileged --init
     timeout-minutes: 180
     env:
@@ -30,6 +30,9 @@ jobs:
           persist-credentials: false
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: apt-get update -q && apt-get install -y -q bzip2
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 26
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none

@@ -165,18 +165,13 @@ func describeFlagGroupError(c *cobra.Command, err error) error {
 
 // expectedValue describes the values that flag f accepts, given its parse error.
 func expectedValue(f *pflag.Flag, err error) string {
-	if _, ok := errors.AsType[*strconv.NumError](err); !ok {
-		return err.Error()
-	}
 	switch f.Value.Type() {
 	case "uint8":
 		return "must be an integer from 0 to 255"
 	case "uint16":
 		return "must be an integer from 0 to 65535"
-	case "bool":
-		return "must be true or false"
 	}
-	return "must be a number"
+	return err.Error()
 }
 
 // durationFlag is a flag value for a duration. It accepts a number with a unit, like the

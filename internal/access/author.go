@@ -189,7 +189,9 @@ func checkDirectly(author string, table *users.Table, set *rules.Set, topic []by
 		return ok, ok
 	}
 	if author[0]&authorHasPassword != 0 {
-		u, exists := table.Lookup(c.User)
+		// Read the name again. Lookup lets it escape, so c.User would move c's lists to the heap.
+		fields := fieldReader{rest: author[1:]}
+		u, exists := table.Lookup(fields.field())
 		if isMember := exists && u.AllowsTenant(tenant.ID(c.Tenant)); !isMember || u.Superuser {
 			return isMember, true
 		}

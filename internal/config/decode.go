@@ -8,10 +8,9 @@ import (
 	"reflect"
 	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 
-	"go.yaml.in/yaml/v3"
+	"go.yaml.in/yaml/v4"
 )
 
 // A decoder applies the settings of one YAML document to a Config.
@@ -49,16 +48,13 @@ func decode(c *Config, source string, text []byte, ps *errorCollector) {
 	d.decodeSection(document.Content[0], reflect.ValueOf(c).Elem(), "")
 }
 
-// addSyntaxError records an error of the YAML parser, extracting the line number from its message.
+// addSyntaxError records an error of the YAML parser, with its line number if it has one.
 func (d *decoder) addSyntaxError(err error, text []byte) {
-	reason := strings.TrimPrefix(err.Error(), "yaml: ")
-	line := 0
-	if rest, ok := strings.CutPrefix(reason, "line "); ok {
-		if number, after, ok := strings.Cut(rest, ": "); ok {
-			if n, err := strconv.Atoi(number); err == nil {
-				line, reason = n, after
-			}
-		}
+	line, reason := 0, err.Error()
+	if e, ok := errors.AsType[*yaml.LoadError](err); ok {
+		// The parser places an unexpected end of the text after its last line.
+		lastLine := 1 + bytes.Count(bytes.TrimSuffix(text, []byte("\n")), []byte("\n"))
+		line, reason = min(e.Mark.Line, lastLine), e.Message
 	}
 	d.addAt(settingOrigin{d.source, line}, "", "invalid YAML: "+reason+syntaxHint(reason, text))
 }
@@ -74,7 +70,7 @@ func syntaxHint(reason string, text []byte) string {
 	switch {
 	case (strings.Contains(reason, "cannot start any token") || strings.Contains(reason, "tab character")) && tabIndent.Match(text):
 		return "; indent with spaces, because YAML does not allow tabs for indentation"
-	case strings.HasPrefix(reason, "did not find expected") && unquotedHash.Match(text):
+	case (strings.HasPrefix(reason, "did not find expected") || strings.HasPrefix(reason, "found a comment")) && unquotedHash.Match(text):
 		return `; an unquoted # starts a comment, so put the topic filter in quotes, as in ["#"]`
 	}
 	return ""

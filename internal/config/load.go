@@ -191,7 +191,7 @@ func (c *Config) set(key, value string, at settingOrigin, ps *errorCollector) {
 	}
 	f, store, found := c.find(key)
 	if found && f.isEntry && strings.HasPrefix(key, declaredPrefix) && strings.Count(key, ".") > 2 {
-		section, last := key[:strings.LastIndexByte(key, '.')], key[strings.LastIndexByte(key, '.')+1:]
+		section, last, _ := strings.CutLast(key, ".")
 		ps.addAt(at, key, unknownKeyReason(last, section, f.value))
 		return
 	}

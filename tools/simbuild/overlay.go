@@ -11,7 +11,7 @@ import (
 
 // supportedGo is the Go release that the edits were checked against. To support another release,
 // adapt the edits and run TestRunsRepeatExactly in test/sim in the full suite.
-const supportedGo = "go1.26"
+const supportedGo = "go1.27"
 
 //go:embed runtime.go.txt
 var runtimeAddition string
@@ -63,6 +63,17 @@ var edits = []edit{
 // hasherCall matches the calls of a key's hash function in the implementation of maps.
 var hasherCall = regexp.MustCompile(`((?:it\.)?typ)\.Hasher\(`)
 
+// inlinedHash matches the hash of a 32-bit or 64-bit key in the specialized map functions, which do
+// not call the key's hash function. Such a key can be a pointer.
+var inlinedHash = regexp.MustCompile(`hash = memHash(?:32|64)Fallback\(.*, m\.seed\)\n\t}\n`)
+
+// pointerHash follows each match of inlinedHash.
+const pointerHash = `	if typ.Key.Pointers() {
+		k := key
+		hash = simHash(typ, abi.NoEscape(unsafe.Pointer(&k)), m.seed)
+	}
+`
+
 // patchRuntime returns the changed and added files of the standard library in goroot, by path.
 func patchRuntime(goroot string) (map[string]string, error) {
 	runtimeDir, mapsDir := filepath.Join(goroot, "src/runtime"), filepath.Join(goroot, "src/internal/runtime/maps")
@@ -92,14 +103,16 @@ func patchRuntime(goroot string) (map[string]string, error) {
 		if err != nil {
 			return nil, err
 		}
-		if hasherCall.Match(source) && !strings.HasSuffix(path, "_test.go") {
-			files[path] = hasherCall.ReplaceAllString(string(source), "simHash($1, ")
+		patched := inlinedHash.ReplaceAllString(hasherCall.ReplaceAllString(string(source), "simHash($1, "), "${0}"+pointerHash)
+		if patched != string(source) && !strings.HasSuffix(path, "_test.go") {
+			files[path] = patched
 		}
 	}
-	mapFile := filepath.Join(mapsDir, "map.go")
-	if files[mapFile] == "" {
-		return nil, fmt.Errorf("%w: %s calls no hash function", ErrUnsupported, mapFile)
+	for _, name := range []string{"map.go", "runtime_fast32.go", "runtime_fast64.go"} {
+		if path := filepath.Join(mapsDir, name); files[path] == "" {
+			return nil, fmt.Errorf("%w: %s calls no known hash function", ErrUnsupported, path)
+		}
 	}
-	files[mapFile] += "\n//go:linkname simHash\n//go:noescape\nfunc simHash(typ *abi.MapType, key unsafe.Pointer, seed uintptr) uintptr\n"
+	files[filepath.Join(mapsDir, "map.go")] += "\n//go:linkname simHash\n//go:noescape\nfunc simHash(typ *abi.MapType, key unsafe.Pointer, seed uintptr) uintptr\n"
 	return files, nil
 }

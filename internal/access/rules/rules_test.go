@@ -258,7 +258,7 @@ func TestParseYAMLErrors(t *testing.T) {
 		"rules:\n  - allow: all\n    users: a\n    users: b": "duplicate key users",
 		"rules:\n  - allow: all\n    consumer_groups: g":     "\"consumer_groups\" must also have the key \"queues\"",
 		"rules: x": "r.yaml:1: rules: expected a list",
-		"a: [":     "r.yaml: yaml:",
+		"a: [":     "r.yaml:2: invalid YAML: ",
 	} {
 		if _, err := ParseYAML([]byte(text), "r.yaml"); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q: %v, want %q", text, err, want)

@@ -10,7 +10,7 @@ import (
 	"slices"
 	"strings"
 
-	"go.yaml.in/yaml/v3"
+	"go.yaml.in/yaml/v4"
 
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/topic"
@@ -22,7 +22,7 @@ func ParseYAML(text []byte, name string) (*Set, error) {
 	var doc yaml.Node
 	decoder := yaml.NewDecoder(bytes.NewReader(text))
 	if err := decoder.Decode(&doc); err != nil && err != io.EOF {
-		return nil, fmt.Errorf("%s: %w", name, err)
+		return nil, syntaxError(name, err)
 	}
 	p := &yamlParser{name: name}
 	p.refuseFurtherDocuments(decoder)
@@ -78,13 +78,21 @@ func (p *yamlParser) refuseFurtherDocuments(decoder *yaml.Decoder) {
 		if err := decoder.Decode(&doc); err == io.EOF {
 			return
 		} else if err != nil {
-			p.errs = append(p.errs, fmt.Errorf("%s: %w", p.name, err))
+			p.errs = append(p.errs, syntaxError(p.name, err))
 			return
 		}
 		if len(doc.Content) > 0 && doc.Content[0].Tag != "!!null" {
 			p.errorf(&doc, "the file has a second YAML document: remove the line ---, and merge the two")
 		}
 	}
+}
+
+// syntaxError describes an error of the YAML parser in the named file.
+func syntaxError(name string, err error) error {
+	if e, ok := errors.AsType[*yaml.LoadError](err); ok && e.Mark.Line > 0 {
+		return fmt.Errorf("%s:%d: invalid YAML: %s", name, e.Mark.Line, e.Message)
+	}
+	return fmt.Errorf("%s: %w", name, err)
 }
 
 // entries calls f for each key of a mapping, and reports duplicate keys.

@@ -11,7 +11,7 @@ import (
 	"sort"
 	"strings"
 
-	"github.com/tidwall/btree"
+	"github.com/tidwall/btree/v2"
 )
 
 // lineIndex finds the users in the text of a password file. It takes 12 to 20 bytes per user in
@@ -121,11 +121,11 @@ type userSet struct {
 	changed *btree.Map[string, *User]
 }
 
-func (s *userSet) copy() userSet { return userSet{s.indexes, s.changed.Copy()} }
+func (s *userSet) copy() userSet { return userSet{s.indexes, s.changed.Clone()} }
 
 // lookup returns the named user, without allocating.
 func (s *userSet) lookup(name string) (User, bool) {
-	switch u, isChanged := s.changed.Get(name); {
+	switch u, isChanged := s.changed.Lookup(name); {
 	case u != nil:
 		return *u, true
 	case isChanged:
@@ -155,7 +155,7 @@ func (s *userSet) find(name string) *User {
 // had a user or an invalid line.
 func (s *userSet) replace(name string, u *User) (existed bool) {
 	_, isIndexed := s.lookupIndexed(name)
-	old, isChanged := s.changed.Get(name)
+	old, isChanged := s.changed.Lookup(name)
 	if u != nil || isIndexed {
 		s.changed.Set(name, u)
 	} else {
@@ -170,13 +170,12 @@ func (s *userSet) ascend(after string, visit func(*User) bool) {
 	for i, x := range s.indexes {
 		rest[i] = x.sorted[sort.Search(len(x.sorted), func(k int) bool { return x.nameAt(x.sorted[k]) > after }):]
 	}
-	changes := s.changed.Iter()
-	hasChange := changes.Seek(after + "\x00")
+	changedName, changedUser, hasChange := s.changed.SeekNext(after)
 	for {
 		var name string // the lowest remaining name
 		var u *User
 		if hasChange {
-			name, u = changes.Key(), changes.Value()
+			name, u = changedName, changedUser
 		}
 		for i, x := range s.indexes {
 			if len(rest[i]) > 0 && (name == "" || x.nameAt(rest[i][0]) < name) {
@@ -187,8 +186,8 @@ func (s *userSet) ascend(after string, visit func(*User) bool) {
 		if name == "" || u != nil && !visit(u) {
 			return
 		}
-		if hasChange && changes.Key() == name {
-			hasChange = changes.Next()
+		if hasChange && changedName == name {
+			changedName, changedUser, hasChange = s.changed.SeekNext(name)
 		}
 		for i, x := range s.indexes {
 			if len(rest[i]) > 0 && x.nameAt(rest[i][0]) == name {

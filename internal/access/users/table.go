@@ -5,7 +5,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/tidwall/btree"
+	"github.com/tidwall/btree/v2"
 )
 
 // LargeFileSize is the size in bytes from which a change is appended to the users instead of
@@ -110,7 +110,7 @@ func NewTable(users map[string]*User) *Table {
 			t.restricted[name] = u
 		}
 		if u.Hash != "" {
-			t.byName.changed.Load(name, u)
+			t.byName.changed.PushBack(name, u)
 			t.count++
 			t.costs[u.Hash.Cost()] = u.Hash
 		}

@@ -7,9 +7,8 @@ import (
 	"fmt"
 	"io"
 	"regexp"
-	"strings"
 
-	"go.yaml.in/yaml/v3"
+	"go.yaml.in/yaml/v4"
 )
 
 // ParseScenarios parses one scenario from each YAML document in b. Unknown fields are errors. Every
@@ -49,29 +48,32 @@ func WriteScenario(w io.Writer, s Scenario) error {
 
 // These patterns and type names translate errors from the YAML library into user-friendly messages.
 var (
-	yamlLine    = regexp.MustCompile(`^(?:yaml: )?line (\d+): (.*)`)
 	yamlUnknown = regexp.MustCompile(`field (\S+) not found in type \S+`)
-	yamlKind    = regexp.MustCompile("cannot unmarshal !!\\S+ (`.*`) into (\\S+)")
+	yamlKind    = regexp.MustCompile("cannot construct !!\\S+ (`.*`) into (\\S+)")
 	yamlWanted  = map[string]string{"time.Duration": "a duration such as 10s", "bool": "true or false", "float64": "a number", "string": "a string"}
 )
 
 func describeYAMLError(file string, err error) error {
-	texts := []string{err.Error()}
-	if several, ok := errors.AsType[*yaml.TypeError](err); ok {
-		texts = several.Errors
+	var causes []*yaml.LoadError
+	if several, ok := errors.AsType[*yaml.LoadErrors](err); ok {
+		causes = several.Errors
+	} else if one, ok := errors.AsType[*yaml.LoadError](err); ok {
+		causes = append(causes, one)
+	} else {
+		return fmt.Errorf("%s: %w", file, err)
 	}
 	var errs []error
-	for _, t := range texts {
-		at := file
-		if m := yamlLine.FindStringSubmatch(t); m != nil {
-			at, t = file+":"+m[1], m[2]
+	for _, cause := range causes {
+		at, t := file, cause.Message
+		if cause.Mark.Line > 0 {
+			at = fmt.Sprint(file, ":", cause.Mark.Line)
 		}
 		t = yamlUnknown.ReplaceAllString(t, "unknown field $1")
 		if m := yamlKind.FindStringSubmatch(t); m != nil {
 			wanted := cmp.Or(yamlWanted[m[2]], "an integer")
 			t = m[1] + " is not " + wanted
 		}
-		errs = append(errs, fmt.Errorf("%s: %s", at, strings.TrimPrefix(t, "yaml: ")))
+		errs = append(errs, fmt.Errorf("%s: %s", at, t))
 	}
 	return errors.Join(errs...)
 }

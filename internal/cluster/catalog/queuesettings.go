@@ -89,12 +89,12 @@ func (s *QueueSettings) PrefetchOf(group string) int {
 // cutPrefetch parses text of the form GROUP=NUMBER. It returns 0 for n if the group or the number
 // is missing.
 func cutPrefetch(text string) (group string, n int) {
-	i := strings.LastIndexByte(text, '=')
-	if i <= 0 {
+	before, count, found := strings.CutLast(text, "=")
+	if !found || before == "" {
 		return "", 0
 	}
-	n, _ = strconv.Atoi(text[i+1:]) // on error n is 0 or out of range, which Check rejects
-	return text[:i], n
+	n, _ = strconv.Atoi(count) // on error n is 0 or out of range, which Check rejects
+	return before, n
 }
 
 // ForDeadLetters returns the settings for this queue's dead-letter queue.

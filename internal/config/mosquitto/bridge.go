@@ -23,8 +23,8 @@ func (c *converter) translateBridge(b *block) {
 	addresses := strings.Fields(address.Take("missing"))
 	for i, host := range addresses {
 		port := "1883" // Mosquitto's default, also with TLS
-		if colon := strings.LastIndexByte(host, ':'); colon >= 0 && !strings.HasSuffix(host, "]") {
-			host, port = host[:colon], host[colon+1:]
+		if before, after, found := strings.CutLast(host, ":"); found && !strings.HasSuffix(host, "]") {
+			host, port = before, after
 		}
 		addresses[i] = net.JoinHostPort(strings.Trim(host, "[]"), port)
 	}

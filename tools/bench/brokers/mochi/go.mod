@@ -1,11 +1,11 @@
 module github.com/millrace-mq/millrace/tools/bench/brokers/mochi
 
-go 1.26.0
+go 1.27.0
 
 require github.com/mochi-mqtt/server/v2 v2.7.9
 
 require (
-	github.com/gorilla/websocket v1.5.0 // indirect
-	github.com/rs/xid v1.4.0 // indirect
+	github.com/gorilla/websocket v1.5.3 // indirect
+	github.com/rs/xid v1.6.0 // indirect
 	gopkg.in/yaml.v3 v3.0.1 // indirect
 )
