@@ -16,7 +16,7 @@ import (
 	"strings"
 )
 
-const nfpm = "github.com/goreleaser/nfpm/v2/cmd/nfpm@v2.49.2"
+const nfpm = "github.com/goreleaser/nfpm/v2/cmd/nfpm@v2.49.1"
 
 // packages builds the Debian and RPM packages.
 func (r *release) packages(ctx context.Context) error {
