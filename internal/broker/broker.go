@@ -35,6 +35,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/protocol/drop"
 	"github.com/millrace-mq/millrace/internal/protocol/retained"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/internal/store/feature"
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 	"github.com/millrace-mq/millrace/internal/store/wal"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
@@ -168,7 +169,8 @@ type Broker struct {
 	delivered sessionstore.QoS2DedupCache
 	balancer  groupBalancer
 	// identity is the cluster's identifier, which is sent to connectors. It is set by SetIdentity.
-	identity string
+	identity     string
+	featureLevel func() feature.Level // see UseFeatureLevel
 
 	connections    atomic.Int64 // open connections, including ones without an accepted CONNECT
 	connected      atomic.Int64

@@ -182,7 +182,7 @@ func (d *decoder) decodeField(n *yaml.Node, f schemaField, path string) {
 func (d *decoder) decodeScalar(n *yaml.Node, f schemaField, path string) {
 	n = resolveAlias(n)
 	quoted := n.Style&(yaml.DoubleQuotedStyle|yaml.SingleQuotedStyle) != 0
-	wantsPlain := f.value.Kind() == reflect.Bool || f.value.Kind() == reflect.Int
+	wantsPlain := f.value.Kind() == reflect.Bool || f.value.Kind() == reflect.Int && n.Value != autoText
 	switch {
 	case n.Kind != yaml.ScalarNode || f.value.Kind() == reflect.Slice:
 		d.addAt(d.originOf(n), path, "wrong type; accepted: "+f.accepted())

@@ -169,6 +169,9 @@ func (f schemaField) accepted() string {
 		return strings.Join(strings.Split(one, "|"), ", ")
 	}
 	least, limit := f.tag.Get("min"), f.tag.Get("max")
+	if f.allowsAuto() {
+		limit += ", or " + autoText
+	}
 	switch {
 	case f.tag.Get("routes") != "":
 		return "list of strings and mappings"
@@ -192,6 +195,10 @@ func (f schemaField) accepted() string {
 
 // assign parses text and stores the result in the setting v. It does not check the range.
 func assign(v reflect.Value, text string) error {
+	if text == autoText && v.CanInt() {
+		v.SetInt(Auto)
+		return nil
+	}
 	switch v.Type() {
 	case typeDuration:
 		d, err := ParseDuration(text)
@@ -240,6 +247,9 @@ func assign(v reflect.Value, text string) error {
 
 // format returns the value of a setting in the form that assign parses. It does not mask secrets.
 func format(v reflect.Value) string {
+	if v.CanInt() && v.Int() == Auto {
+		return autoText
+	}
 	switch x := v.Interface().(type) {
 	case time.Duration:
 		return FormatDuration(x)
@@ -290,6 +300,12 @@ func (f schemaField) rangeProblem() string {
 			nearest = "; closest match: " + near
 		}
 		return fmt.Sprintf("%q is not valid (accepted: %s)%s", f.value.String(), f.accepted(), nearest)
+	}
+	if f.isAuto() {
+		if f.allowsAuto() {
+			return ""
+		}
+		return fmt.Sprintf("%s is not valid for this setting (accepted: %s)", autoText, f.accepted())
 	}
 	if f.value.CanInt() && f.tag.Get("max") != "" {
 		if n := f.value.Int(); n < f.bound("min") || n > f.bound("max") {

@@ -37,7 +37,7 @@ func isHarmless(key string, old, next schemaField) bool {
 	case isLimit && old.value.CanInt():
 		zeroIsUnlimited := strings.Contains(old.doc, "0: no limit") || strings.Contains(old.doc, "0: limited only")
 		from, to := old.value.Int(), next.value.Int()
-		return from > 0 && (to > from || to == 0 && zeroIsUnlimited)
+		return from > 0 && (to > from || to == Auto) || (from > 0 || from == Auto) && to == 0 && zeroIsUnlimited
 	// The order of these lists matters, so only appending to them is harmless.
 	case old.key == "capture" || old.key == "out" || old.key == "in":
 		from, to := old.value.Interface().([]string), next.value.Interface().([]string)

@@ -47,6 +47,9 @@ func ParseSize(s string) (Size, error) {
 
 // String formats the size with the largest binary unit that divides it evenly.
 func (s Size) String() string {
+	if s == Auto {
+		return autoText
+	}
 	for _, u := range sizeUnits[:4] {
 		if s != 0 && s%u.unit == 0 {
 			return strconv.FormatInt(int64(s/u.unit), 10) + u.name
@@ -99,8 +102,11 @@ func ParseDuration(s string) (time.Duration, error) {
 // FormatDuration formats d for a configuration file. Unlike time.Duration.String, it omits trailing
 // zero units ("1h", not "1h0m0s") and writes whole days as "7d".
 func FormatDuration(d time.Duration) string {
-	if d == 0 {
+	switch d {
+	case 0:
 		return "0"
+	case Auto:
+		return autoText
 	}
 	if d%day == 0 {
 		return strconv.FormatInt(int64(d/day), 10) + "d"

@@ -289,6 +289,7 @@ func (n *Node) start(ctx context.Context, cfg *config.Config, o *options) (err e
 		n.store, err = storage.Open(ctx, n.storageOptions(cfg, o))
 	}
 	if err == nil {
+		n.broker.UseFeatureLevel(n.store.Replicas.Level)
 		err = n.openLedger()
 	}
 	var previousRoutes []byte

@@ -34,6 +34,8 @@ type Options struct {
 	Settings catalog.NodeSettings
 	// Disk reports the state of this node's disk. It may be nil.
 	Disk *wal.Log
+	// Room measures this node's disk without blocking. It may be nil.
+	Room func() Room
 	// Sessions holds the state machines of the catalog.SessionShards session shards. It is nil
 	// unless sessions are replicated across a cluster.
 	Sessions []SessionShard

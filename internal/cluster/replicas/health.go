@@ -68,8 +68,11 @@ func (con *Controller) monitorHealth() {
 		if con.o.Disk != nil && disk.recordLatency(con.o.Disk.WriteLatency()) {
 			flags |= flagDiskSlow
 		}
-		if x.setHealth(x.node, flags) {
+		hasChanged := x.setHealth(x.node, flags)
+		if hasChanged {
 			con.log.Info("node health changed", "disk_low", flags&flagDiskLow != 0, "disk_slow", flags&flagDiskSlow != 0, "lagging", flags&flagLagging != 0)
+		}
+		if x.setOwnRoom(con.ownRoom()) || hasChanged {
 			for _, n := range x.Nodes() {
 				x.sendHealth(n.Number)
 			}
@@ -209,9 +212,14 @@ func (peers *Peers) reconcileAll() {
 func (peers *Peers) sendHealth(node uint64) {
 	peers.mu.Lock()
 	defer peers.mu.Unlock()
-	if _, linked := peers.mu.links[node]; linked {
-		peers.post(node, []byte{msgHealth, byte(peers.mu.health[peers.node])})
+	if _, linked := peers.mu.links[node]; !linked {
+		return
 	}
+	b := []byte{msgHealth, byte(peers.mu.health[peers.node])}
+	if room, ok := peers.mu.rooms[peers.node]; ok {
+		b = appendRoom(b, room)
+	}
+	peers.post(node, b)
 }
 
 func (peers *Peers) hasFlag(node uint64, flag healthFlags) bool {

@@ -56,6 +56,7 @@ type Peers struct {
 
 		distances map[uint64]NodeRoundTrip // latest measurement for each node
 		health    map[uint64]healthFlags   // of this node and of linked peers
+		rooms     map[uint64]Room          // likewise
 		stopped   map[uint64]bool          // see Controller.HasStopped
 		drained   []uint64                 // see catalog.Table.Drained
 
@@ -85,7 +86,7 @@ func NewPeers(node uint64, post func(node uint64, message []byte) bool, stops fu
 	x.mu.logs, x.mu.forwarded, x.mu.arrange = map[uint64]*ClusterLog{}, map[uint64]pendingProposal{}, map[*ClusterLog]bool{}
 	x.mu.queries, x.mu.links = map[uint64]pendingQuery{}, map[uint64]time.Time{}
 	x.mu.distances, x.mu.heard = map[uint64]NodeRoundTrip{}, map[uint64]time.Time{}
-	x.mu.health, x.mu.stopped = map[uint64]healthFlags{}, map[uint64]bool{}
+	x.mu.health, x.mu.rooms, x.mu.stopped = map[uint64]healthFlags{}, map[uint64]Room{}, map[uint64]bool{}
 	x.nodes.Store(new([]catalog.Node))
 	x.roundTrip = func(uint64) time.Duration { return 0 }
 	return x
@@ -157,7 +158,7 @@ const (
 	// msgReachable lists the nodes to which the sender has a link; see reportReachable. Its body is
 	// the node numbers, as uvarints.
 	msgReachable = 12
-	msgHealth    = 13 // healthFlags u8
+	msgHealth    = 13 // healthFlags u8 | optional: free uvarint | taken uvarint | short u8 (Room)
 )
 
 // Flags of msgPropose.
@@ -215,6 +216,7 @@ func (peers *Peers) HandleMessage(node uint64, message []byte) {
 	case msgHealth:
 		if flags := r.Byte(); !r.Bad {
 			peers.setHealth(node, healthFlags(flags))
+			peers.handleRoom(node, &r)
 		}
 	case msgCheckMembership:
 		if l, replica := peers.log(r.Uvarint()), r.Uvarint(); l != nil && !r.Bad {
@@ -264,6 +266,7 @@ func (peers *Peers) Lost(node uint64) {
 	peers.mu.Lock()
 	delete(peers.mu.links, node)
 	peers.storeHealth(node, 0)
+	delete(peers.mu.rooms, node)
 	peers.mu.heard[node] = time.Now()
 	var lost []pendingProposal
 	for id, q := range peers.mu.forwarded {

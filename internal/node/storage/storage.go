@@ -81,6 +81,7 @@ type Storage struct {
 
 	clustered bool // cluster.address is set
 	healer    healer
+	room      roomMeter
 }
 
 // Open opens the node's storage and blocks until all state is recovered or ctx is done. If it
@@ -227,7 +228,8 @@ func (s *Storage) openLogs(ctx context.Context, o *Options) error {
 	if err := s.Sessions.open(s.logs, node); err != nil {
 		return err
 	}
-	ro := replicas.Options{Log: o.Log, Clock: o.Clock, Disk: s.WAL}
+	s.room.startedAt = o.Clock.Now()
+	ro := replicas.Options{Log: o.Log, Clock: o.Clock, Disk: s.WAL, Room: func() replicas.Room { return s.measureRoom(o.Clock) }}
 	var visit func(uint64, net.Conn)
 	if owners := s.Owners(); owners != nil {
 		ro.Sessions, visit = owners.Machines(), owners.Visit

@@ -22,9 +22,12 @@ type Level int
 const (
 	// Base is the level of the first release.
 	Base Level = 0
+	// Keep makes the default limits of stored messages follow the disk, and closes the other ways
+	// in which Base loses acknowledged messages by default.
+	Keep Level = 1
 
 	// latest is the highest of the levels above.
-	latest = Base
+	latest = Keep
 )
 
 // supported is constant after initialization.

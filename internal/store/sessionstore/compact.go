@@ -151,6 +151,9 @@ func (s *Store) Usage() TableUsage {
 	return u
 }
 
+// FileBytes returns TableUsage.Files at the cost of one atomic load.
+func (s *Store) FileBytes() int64 { return s.fileBytes.Load() }
+
 // StateBytes estimates the size of a shard's live records before compression. It does not block.
 func (s *Store) StateBytes(shard int) int64 {
 	sessions, retained := s.machines[shard].usage.estimate(true)

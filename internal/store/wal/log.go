@@ -230,6 +230,7 @@ type Log struct {
 	full          atomic.Bool  // see Full; set by updateFreeSpace
 	spaceCritical atomic.Bool  // see SpaceCritical; set by updateFreeSpace
 	free          atomic.Int64 // free bytes; set by updateFreeSpace
+	capacity      atomic.Int64 // see Capacity; set by updateFreeSpace
 	workCond      *sync.Cond   // wakes the writer; uses mu
 	// spaceCond wakes Append calls that are blocked by MaxPending or are waiting for a segment. It
 	// uses mu.
@@ -305,6 +306,10 @@ func (l *Log) SpaceCritical() bool { return l.spaceCritical.Load() }
 // FreeBytes returns the free space on the disk (or within MaxBytes), including free segments. The
 // value is at most one second old, or ten seconds on an idle node.
 func (l *Log) FreeBytes() int64 { return l.free.Load() }
+
+// Capacity returns the size of the segment files plus the free space on the disk, measured together
+// with FreeBytes. It changes only when other files grow or shrink.
+func (l *Log) Capacity() int64 { return l.capacity.Load() }
 
 // Failed returns a channel that is closed when a disk error has stopped the log. Err returns the
 // error.

@@ -215,6 +215,7 @@ func (l *Log) updateFreeSpace(cause error) error {
 	if l.opt.MaxBytes > 0 {
 		room = min(room, l.opt.MaxBytes-l.usedBytes())
 	}
+	l.capacity.Store(room + l.usedBytes())
 	for _, s := range l.mu.free {
 		if s.refs.Load() == 0 { // not pinned by a backup image
 			room += s.size

@@ -1,0 +1,23 @@
+package config
+
+import "math"
+
+// Auto is the value of a number, size or duration that is written as auto. Only a setting with the
+// tag auto accepts it. It is negative, so code that enforces positive limits ignores it.
+const Auto = math.MinInt32
+
+const autoText = "auto"
+
+// Or returns v, or fallback if v is Auto.
+func Or[T ~int | ~int64](v, fallback T) T {
+	if v == Auto {
+		return fallback
+	}
+	return v
+}
+
+// allowsAuto reports whether the setting accepts Auto.
+func (f schemaField) allowsAuto() bool { return f.tag.Get("auto") != "" }
+
+// isAuto reports whether the setting's value is Auto.
+func (f schemaField) isAuto() bool { return f.value.CanInt() && f.value.Int() == Auto }
