@@ -31,6 +31,7 @@ type alarms struct {
 	// filling holds, by client ID, the offline sessions whose queue is near its limit. Each value
 	// is the fraction of the limit that is in use.
 	filling map[string]float64
+	limits  limitWatch
 }
 
 // Alarm is a condition that needs an operator's attention.
@@ -67,6 +68,7 @@ const (
 func (a *alarms) update(p *Sources, s *metrics.Sample, now int64) {
 	before := a.active
 	a.active = nil
+	a.limits.begin(now)
 	a.checkDiskAndMemory(p, s)
 	a.checkLoopLag(s)
 	a.checkConnectQueue(p, s)
