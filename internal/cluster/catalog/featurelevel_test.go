@@ -37,9 +37,6 @@ func TestUnsupportedErrorNamesRequiredLevel(t *testing.T) {
 }
 
 func TestRaiseAndJoinExcludeEachOther(t *testing.T) {
-	if feature.Supported() == feature.Base {
-		t.Skip("needs the build tag nextlevel; make test-variants runs this test")
-	}
 	s := Empty()
 	for i, step := range []struct {
 		change Change

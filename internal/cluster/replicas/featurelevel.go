@@ -66,9 +66,9 @@ func (con *Controller) requireLevel(needed feature.Level, what string) error {
 	return fmt.Errorf("%w: %s needs feature level %d, and the cluster is at level %d; %s", feature.ErrNotEnabled, what, needed, con.Level(), fix)
 }
 
-// raiseLevel raises the cluster's feature level to the highest level that all nodes support. It
-// does nothing if the cluster is already at that level. A failure is only logged, because
-// keepRaisingLevel retries.
+// raiseLevel raises the cluster's feature level to the highest level that all nodes support, and
+// waits until this node has applied the change. It does nothing if the cluster is already at that
+// level. A failure is only logged, because keepRaisingLevel retries.
 func (con *Controller) raiseLevel(ctx context.Context) {
 	raise := catalog.RaiseLevel{Level: feature.Supported()}
 	for _, n := range con.Nodes() {
@@ -79,7 +79,7 @@ func (con *Controller) raiseLevel(ctx context.Context) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, raiseTimeout)
 	defer cancel()
-	switch err := con.Change(ctx, &catalog.Change{Raise: &raise}); {
+	switch err := con.ChangeAndAwait(ctx, &catalog.Change{Raise: &raise}); {
 	case err == nil:
 		con.log.Info("feature level raised", "feature_level", int(raise.Level))
 	case !errors.Is(err, context.Canceled):

@@ -25,9 +25,6 @@ func (l immediateLog) Propose(data []byte, _ bool, to replog.Proposer) error {
 }
 
 func TestLevelRisesWhenAllNodesSupportIt(t *testing.T) {
-	if feature.Supported() == feature.Base {
-		t.Skip("needs the build tag nextlevel; make test-variants runs this test")
-	}
 	levels := map[uint64]feature.Level{2: feature.Supported()}
 	d := &Controller{catalog: newCatalogLog(), log: slog.New(slog.DiscardHandler), o: Options{
 		Peers: NewPeers(1, nil, nil), PeerLevel: func(node uint64) feature.Level { return levels[node] },
