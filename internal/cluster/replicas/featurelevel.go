@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"strings"
 	"time"
 
@@ -77,11 +78,15 @@ func (con *Controller) raiseLevel(ctx context.Context) {
 	if con.Allows(raise.Level) {
 		return
 	}
+	level := slog.LevelInfo
+	if con.Table().NextID == catalog.Empty().NextID { // a new catalog is not an upgrade
+		level = slog.LevelDebug
+	}
 	ctx, cancel := context.WithTimeout(ctx, raiseTimeout)
 	defer cancel()
 	switch err := con.ChangeAndAwait(ctx, &catalog.Change{Raise: &raise}); {
 	case err == nil:
-		con.log.Info("feature level raised", "feature_level", int(raise.Level))
+		con.log.Log(ctx, level, "feature level raised", "feature_level", int(raise.Level))
 	case !errors.Is(err, context.Canceled):
 		con.log.Warn("failed to raise the feature level, retrying", "feature_level", int(raise.Level), "error", err)
 	}
