@@ -10,6 +10,7 @@ import (
 	"log/slog"
 	"math"
 	"os"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -380,7 +381,8 @@ const closeTimeout = 3 * time.Second
 
 // Close writes all buffered commands to tables and closes the store, which must not be used
 // afterward. If tables cannot be written, Close gives up after a few seconds and leaves Pebble open
-// until the process exits. The next start recovers the unwritten commands from the log.
+// until the process exits. Neither that nor a full disk is an error, because the next start
+// recovers the unwritten commands from the log.
 func (s *Store) Close() error {
 	s.Quit()
 	closed := make(chan error, 1)
@@ -392,7 +394,11 @@ func (s *Store) Close() error {
 		for _, view := range s.views.list() {
 			view.Close()
 		}
-		closed <- errors.Join(s.Sync(), s.db.Close())
+		errs := []error{s.Sync(), s.db.Close()}
+		if i := slices.IndexFunc(errs, DiskFull); i >= 0 {
+			s.warnUnflushed(errs[i])
+		}
+		closed <- errors.Join(slices.DeleteFunc(errs, DiskFull)...)
 	}()
 	for {
 		select {
@@ -400,11 +406,15 @@ func (s *Store) Close() error {
 			return err
 		case <-time.After(closeTimeout):
 			if err := s.WriteError(); err != nil {
-				s.log.Warn("session store closed before all data was flushed to disk; the node will recover the data from the write-ahead log when it next starts", "error", err.Error())
+				s.warnUnflushed(err)
 				return nil
 			}
 		}
 	}
+}
+
+func (s *Store) warnUnflushed(err error) {
+	s.log.Warn("session store closed before all data was flushed to disk; the node will recover the data from the write-ahead log when it next starts", "error", err.Error())
 }
 
 // quietLogger adapts slog to Pebble's logger interface. It discards informational messages.

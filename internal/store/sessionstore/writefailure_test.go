@@ -118,6 +118,23 @@ func TestFailedTableWritesAreRetried(t *testing.T) {
 	}
 }
 
+// A disk without free bytes does not make Close fail, and the store opens again.
+func TestCloseOnFullDisk(t *testing.T) {
+	fs, s := openRefusing(t, 0, slog.New(slog.DiscardHandler))
+	fs.full.Store(true)
+	if err := s.Close(); err != nil || fs.met.Load() == 0 {
+		t.Fatalf("after %d failed writes: %v", fs.met.Load(), err)
+	}
+	fs.full.Store(false)
+	s, err := OpenStore(StoreOptions{FS: fs, Dir: "db", Log: slog.New(slog.DiscardHandler)})
+	if err == nil {
+		err = s.Close()
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
 // Close returns, and blocked goroutines resume, even if tables cannot be written.
 func TestCloseReturnsWhileTableWritesFail(t *testing.T) {
 	fs, s := openRefusing(t, 100, slog.New(slog.DiscardHandler))
