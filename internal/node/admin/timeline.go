@@ -57,6 +57,7 @@ type Timeline struct {
 	o             TimelineOptions
 	changed       chan struct{}
 	clientsAtStop atomic.Int64 // see BeginStop
+	hasReserve    bool         // see renewReserve; owned by Run
 
 	mu sync.Mutex
 	// byKind gives each kind its own capacity. A source of many events displaces only its own.
@@ -80,6 +81,7 @@ func OpenTimeline(o TimelineOptions) *Timeline {
 		o.Log.Warn("failed to read the timeline; starting a new one", "error", err)
 		events = nil
 	}
+	events = t.appendReserved(events)
 	start := TimelineEvent{Kind: nodeEvent, Subject: o.Node, Text: startedText + o.Version}
 	if len(events) > 0 {
 		last := events[len(events)-1]
@@ -188,6 +190,9 @@ func (t *Timeline) save() (clients int) {
 	text, _ := json.Marshal(all)         // cannot fail: only strings and integers
 	if err := t.o.Dir.Write(datadir.TimelineFile, string(text)); err != nil {
 		t.o.Log.Warn("failed to save the timeline", "error", err)
+		t.saveInReserve(all)
+	} else {
+		t.renewReserve()
 	}
 	return clients
 }

@@ -35,6 +35,8 @@ const (
 	UsageFile = "USAGE"
 	// TimelineFile holds the node's record of alarms, node changes and admin actions.
 	TimelineFile = "TIMELINE"
+	// TimelineReserveFile is disk space for the newest events of a node that stops on a full disk.
+	TimelineReserveFile = "TIMELINE-RESERVE"
 	// BaselineFile records the cluster settings of the node's own configuration that were in
 	// effect.
 	BaselineFile = "BASELINE"
@@ -335,6 +337,19 @@ func (d *Dir) Write(name, text string) error {
 		return err
 	}
 	return d.fs.SyncDir(d.path)
+}
+
+// Overwrite durably replaces the start of an existing file. Unlike Write, it is not atomic, and
+// needs no free disk space unless the text is longer than the file.
+func (d *Dir) Overwrite(name, text string) error {
+	f, err := d.fs.OpenWrite(path.Join(d.path, name))
+	if err != nil {
+		return err
+	}
+	if _, err = f.WriteAt([]byte(text), 0); err == nil {
+		err = f.Sync()
+	}
+	return errors.Join(err, f.Close())
 }
 
 // Remove durably removes a file from the directory. A missing file is not an error.

@@ -24,6 +24,7 @@ var Contents = []KnownFile{
 	{PeersFile, "last known log position of each peer", false},
 	{UsageFile, "traffic counters of tenants", false},
 	{TimelineFile, "the node's part of the [timeline](monitoring.md#timeline), as JSON", false},
+	{TimelineReserveFile, "disk space for the newest timeline events if the node stops on a full disk", false},
 	{UnsentFile, "list of peer nodes for which this node may be buffering unsent messages", false},
 	{TicketsFile, "secrets for [TLS session tickets](../security/tls.md#tls-session-resumption-and-session-tickets), as JSON; protect it like a private key", false},
 	{ErasedFile, "checksum of the [history deletions](../messaging/history.md#delete-messages-from-the-history) that this node has erased from its disk", false},
