@@ -36,6 +36,10 @@ func (n *Node) reviewEdits(own *configuration.Own, ignoresEdits bool) {
 			n.log.Warn("failed to read the record of this node's configuration", "error", err)
 		}
 	}
+	if n.baseline == nil {
+		n.baseline = n.settings.Read(own).Format10Baseline(own)
+		n.isBaselineUnsaved = len(n.baseline) > 0
+	}
 	unapplied, next := n.markRewrittenFiles(own).Compare(own, n.settings.Read(own).Content, ignoresEdits)
 	if n.isBaselineUnsaved || !maps.Equal(next, n.baseline) {
 		text, _ := json.Marshal(next) // cannot fail for strings

@@ -35,6 +35,7 @@ func newThreeNodes(t *testing.T, dir, webhook string, spawn func(*exec.Cmd) erro
 	shared := slices.Concat(captureQueue, archiveSettings(t), []string{
 		"cluster.join=" + strings.Join(links, ","),
 		"connectors.hook.url=" + webhook,
+		"limits.max_topic_levels=100", // archiveThreeNodes changes it, so the files become outdated
 		"connectors.hook.out=[t/+/one, $tenants/+/t/tenant]",
 	})
 	for i, link := range links {
@@ -71,7 +72,10 @@ func archiveThreeNodes(t *testing.T) {
 	runProgram(t, "cluster", "rebalance", "--admin", c.admin)
 	runProgram(t, "user", "add", "--stdin", "--admin", c.admin, "anna")
 	runProgram(t, "user", "add", "--stdin", "--admin", c.admin, "tina", "--tenant", "acme")
+	runProgram(t, "config", "set", "limits.max_topic_levels=101", "--admin", c.admin)
+	changeSettings(t, c.admin, 0)
 	live(t, c.nodes[1].Addr, 0)
+	storeWorkers(t, c.nodes[0].Addr, 0)
 	storeTenant(t, c.nodes[2].Addr)
 	runProgram(t, "client", "ban", "outlaw", "--admin", c.admin)
 	time.Sleep(2 * time.Second) // the last node to stop has no majority for its history
@@ -79,7 +83,9 @@ func archiveThreeNodes(t *testing.T) {
 		node.Stop()
 	}
 	c.start()
+	changeSettings(t, c.admin, 1)
 	live(t, c.nodes[2].Addr, 1)
+	storeWorkers(t, c.nodes[1].Addr, 1)
 	time.Sleep(2 * time.Second) // until settlements and history are on disk
 	runProgram(t, "backup", "-f", filepath.Join(backup, "backup"), "--admin", c.admin)
 	for _, node := range c.nodes {
@@ -90,7 +96,7 @@ func archiveThreeNodes(t *testing.T) {
 }
 
 // checkThreeNodes checks the data of archiveThreeNodes.
-func checkThreeNodes(t *testing.T, dir string) {
+func checkThreeNodes(t *testing.T, dir string, hasWorkers bool) {
 	received := make(chan string, 100)
 	webhook := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 		received <- r.Header.Get("Mqtt-Topic")
@@ -98,7 +104,10 @@ func checkThreeNodes(t *testing.T, dir string) {
 	t.Cleanup(webhook.Close)
 	c := newThreeNodes(t, dir, webhook.URL, nil)
 	c.start()
-	checkEverything(t, c.nodes[0].Addr, true)
+	if hasWorkers {
+		checkSettings(t, c.admin)
+	}
+	checkEverything(t, c.nodes[0].Addr, true, hasWorkers)
 	binary, err := process.Binary()
 	if err != nil {
 		t.Fatal(err)

@@ -238,9 +238,9 @@ func relive(t *testing.T, visit visitFunc, life int) {
 	worker.expectMessages("a queue", left...)
 }
 
-// A node can use all data in the directories and backups of each release. If this test fails after
-// a format change, that change needs code to read the old format. Never replace a release's
-// archives.
+// A node can use all data in the directories and backups of every earlier version. If this test
+// fails after a format change, that change needs code to read the old format. Never replace an
+// archive.
 func TestArchivedFolders(t *testing.T) {
 	archives, err := filepath.Glob(filepath.Join("testdata", "*-*.tar.gz"))
 	if err != nil || len(archives) < 2*len(kinds) {
@@ -251,7 +251,7 @@ func TestArchivedFolders(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			dir := unpack(t, name)
 			if strings.HasSuffix(name, threeNodesKind) {
-				checkThreeNodes(t, dir)
+				checkThreeNodes(t, dir, hasWorkers(name))
 				return
 			}
 			if strings.Contains(name, "-backup-") {
@@ -264,14 +264,17 @@ func TestArchivedFolders(t *testing.T) {
 			}
 			cfg.Access.Rules = writeRules(t)
 			node, _ := start(t, cfg)
-			checkEverything(t, node.Addr("tcp").String(), false)
+			if cfg.Cluster.Address != "" {
+				checkLevel(t, node.AdminAddr().String())
+			}
+			checkEverything(t, node.Addr("tcp").String(), false, hasWorkers(name))
 		})
 	}
 }
 
 // checkEverything checks the data of an archive. After the start of a cluster, sessions and
 // partitions move to their preferred nodes, which can repeat QoS 0 and QoS 1 messages.
-func checkEverything(t *testing.T, address string, mayRepeat bool) {
+func checkEverything(t *testing.T, address string, mayRepeat, hasWorkers bool) {
 	dial := func(id string, o client.Options) visitor {
 		v := visit(t, address, id, o)
 		if mayRepeat {
@@ -281,6 +284,9 @@ func checkEverything(t *testing.T, address string, mayRepeat bool) {
 	}
 	for life := range lives {
 		relive(t, dial, life)
+		if hasWorkers {
+			checkWorkers(t, dial, life)
+		}
 	}
 	checkCaptured(t, dial)
 	checkTenant(t, dial)
@@ -324,7 +330,9 @@ func TestMakeFolders(t *testing.T) {
 		addUsers(t, node.Dir)
 		for life := range lives {
 			node.Start()
+			changeSettings(t, admin, life)
 			live(t, node.Addr, life)
+			storeWorkers(t, node.Addr, life)
 			if life == 0 {
 				storeTenant(t, node.Addr)
 				runProgram(t, "client", "ban", "outlaw", "--admin", admin)

@@ -1,6 +1,7 @@
 package catalog
 
 import (
+	"cmp"
 	"errors"
 	"slices"
 	"strings"
@@ -100,6 +101,7 @@ type JoinBacklog struct {
 	Creator      string   `json:"creator,omitempty"`
 	MaxOfCreator int      `json:"max_of_creator,omitempty"`
 	Unreachable  []uint64 `json:"unreachable,omitempty"`
+	format10JoinBacklog
 }
 
 // EndBacklog is the change that deletes a backlog without subscribers. It fails with ErrOutdated
@@ -169,7 +171,7 @@ func (t *Table) joinBacklog(c *JoinBacklog) (uint64, error) {
 // hasRoomForBacklog reports whether another backlog may be created. It checks the cluster's limit,
 // the share of that limit that one user or tenant may take, and c.MaxOfCreator.
 func (t *Table) hasRoomForBacklog(c *JoinBacklog) bool {
-	limit, quota, own := t.Configuration.Backlogs.MaxBacklogs, c.MaxOfCreator, 0
+	limit, quota, own := t.Configuration.Backlogs.MaxBacklogs, cmp.Or(c.MaxOfCreator, c.MaxOfTenant), 0
 	if of := TenantOfBacklog(c.Name); of != "" {
 		from, to := t.findPrefix(message.SharePrefix + string(of) + ":")
 		own = to - from

@@ -115,6 +115,7 @@ type CreateQueue struct {
 	// limits the number of queues with that Creator; 0 means no limit.
 	Creator       string `json:"maker,omitempty"`
 	MaxPerCreator int    `json:"max_made,omitempty"`
+	format10Create
 	// Unreachable lists the nodes to which the proposing node has no link. They are the last choice
 	// for replicas.
 	Unreachable []uint64 `json:"unreachable,omitempty"`
@@ -308,7 +309,7 @@ func (t *Table) create(c *CreateQueue) (uint64, error) {
 	if c.Creator != "" && t.exceedsTenantShare(c, partitions) {
 		return 0, ErrTooManyMade
 	}
-	r := &QueueRecord{ID: t.NextID, Name: c.Name, Creator: c.Creator, Settings: c.Settings, Inherited: c.Inherited, Groups: make([]uint64, c.Settings.Partitions), Placements: t.placeNewQueue(&c.Settings, c.Unreachable)}
+	r := &QueueRecord{ID: t.NextID, Name: c.Name, Creator: c.Creator, ByteQuota: c.ByteQuota, Settings: c.Settings, Inherited: c.Inherited, Groups: make([]uint64, c.Settings.Partitions), Placements: t.placeNewQueue(&c.Settings, c.Unreachable)}
 	r.InitialGroups = t.takeInitialGroups(c.Name, c.Subscribers)
 	t.NextID++
 	for p := range r.Groups {

@@ -22,6 +22,7 @@ type Configuration struct {
 	Routes json.RawMessage `json:"routes,omitempty"`
 	// Backlogs applies to the backlogs of shared subscriptions.
 	Backlogs BacklogPolicy `json:"backlogs,omitzero"`
+	format10Configuration
 }
 
 // ConfigVersion is one version of the cluster settings. It is immutable.
@@ -79,6 +80,7 @@ type ApplyConfiguration struct {
 	ReplicationFactor int             `json:"replication_factor,omitempty"`
 	Routes            json.RawMessage `json:"routes,omitempty"`
 	Backlogs          BacklogPolicy   `json:"backlogs,omitzero"`
+	format10Apply
 }
 
 // ErrDeclared means that a queue cannot be changed directly, because the configuration defines it.
@@ -199,6 +201,7 @@ func (t *Table) LimitFor(name string, limit int) int {
 // addVersion records a new version, and deletes the oldest ones with their files.
 func (t *Table) addVersion(c *ApplyConfiguration) {
 	config := &t.Configuration
+	config.addReplaced(c.Replaced)
 	config.Versions = slices.Concat([]*ConfigVersion{c.Version}, config.Versions)
 	used, size := map[string]bool{}, 0
 	for i, v := range config.Versions {

@@ -225,11 +225,11 @@ func changesQueues(old, next *catalog.Table) bool {
 
 // Seed commits the cluster settings from a starting node's own configuration, if check accepts
 // them. It does so on a standalone node, and in a cluster that has no version yet. Otherwise it
-// does nothing. No other node can join a cluster before its first version exists.
+// changes no setting. No other node can join a cluster before its first version exists.
 func (s *VersionStore) Seed(ctx context.Context, own *Own, check func(*Proposal) error) error {
 	state := s.Read(own)
 	if !s.IsStandalone && state.table.IsFormed() {
-		return nil
+		return s.upgradeFormat10(ctx, own)
 	}
 	if err := cmp.Or(own.Problem(), state.checkFilesRemain(own)); err != nil {
 		return err

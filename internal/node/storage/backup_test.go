@@ -165,6 +165,7 @@ func contentOf(fs vfs.FS, name string) string {
 func TestFailedRestoreLeavesNoFiles(t *testing.T) {
 	b, _ := small(t, datadir.Format)
 	newer, _ := small(t, datadir.Format+1)
+	tooOld, _ := small(t, datadir.OldestFormat-1)
 	for name, c := range map[string]struct {
 		b     []byte
 		spoil func(*faultydisk.Disk)
@@ -172,6 +173,7 @@ func TestFailedRestoreLeavesNoFiles(t *testing.T) {
 	}{
 		"no room":        {b, func(f *faultydisk.Disk) { f.SetCapacity(1000) }, "the disk of /d has"},
 		"a failed fsync": {b, func(f *faultydisk.Disk) { f.FailSync(3) }, "injected fsync failure"},
+		"too old":        {tooOld, func(*faultydisk.Disk) {}, "data format 9 of a development build"},
 		"newer data":     {newer, func(*faultydisk.Disk) {}, fmt.Sprintf("data format %d, and this version supports formats up to %d", datadir.Format+1, datadir.Format)},
 		"cut short":      {b[:len(b)-3], func(*faultydisk.Disk) {}, "the archive is truncated"},
 	} {

@@ -70,7 +70,7 @@ func Check(dir string) (*DataReport, error) {
 	if err != nil {
 		return nil, err
 	}
-	c := &dataChecker{DataReport: DataReport{Dir: dir, Format: datadir.Format, Problems: []DataProblem{}}}
+	c := &dataChecker{DataReport: DataReport{Dir: dir, Format: folder.StoredFormat(), Problems: []DataProblem{}}}
 	applied := c.checkState()
 	known, err := expectedLogEnd(folder, func(shard int) uint64 { return applied[shard] })
 	if err == nil {

@@ -43,6 +43,9 @@ func Recover(dir string, allowIncomplete bool) error {
 		// The node's copy of a large password file may be minutes behind the catalog.
 		o := conversionOptions{logEnd: known, allowIncomplete: allowIncomplete, keepAccess: true}
 		err = convertToSingleNode(vfs.OS{}, dir, o, func() error {
+			if err := folder.Upgrade(); err != nil {
+				return err
+			}
 			// Change the identity first. The old peers may still be running, and must no longer
 			// recognize this node.
 			id.Reset()

@@ -86,7 +86,7 @@ func restore(fs vfs.FS, first io.Reader, dir string, progress func(done, total i
 		}
 	}
 	if err == nil && m.Cluster != "" {
-		err = mergeBackups(fs, targets)
+		err = mergeBackups(fs, folder, targets)
 	}
 	if err == nil {
 		err = folder.FinishRestore()
@@ -99,12 +99,12 @@ func restore(fs vfs.FS, first io.Reader, dir string, progress func(done, total i
 
 // mergeBackups merges the restored data of several cluster members into the first target's
 // directory, as a single-node cluster.
-func mergeBackups(fs vfs.FS, targets []*restoreTarget) error {
+func mergeBackups(fs vfs.FS, folder *datadir.Dir, targets []*restoreTarget) error {
 	var others []string
 	for _, t := range targets[1:] {
 		others = append(others, t.dir)
 	}
-	return convertToSingleNode(fs, targets[0].dir, conversionOptions{others: others}, func() error { return nil })
+	return convertToSingleNode(fs, targets[0].dir, conversionOptions{others: others}, folder.Upgrade)
 }
 
 // restoreTarget writes the files of a backup to a directory. If fs is nil, it discards them.
@@ -122,6 +122,9 @@ func (t *restoreTarget) Begin(m *backup.Manifest) error {
 	t.total = m.Size()
 	if m.DataFormat > datadir.Format {
 		return fmt.Errorf("the backup has data format %d, and this version supports formats up to %d: use a newer version of Millrace", m.DataFormat, datadir.Format)
+	}
+	if m.DataFormat < datadir.OldestFormat {
+		return fmt.Errorf("the backup has data format %d of a development build, and this version reads formats from %d on: restore it with the build that wrote it", m.DataFormat, datadir.OldestFormat)
 	}
 	if t.fs == nil {
 		return nil

@@ -58,15 +58,20 @@ const (
 	tempSuffix = ".new"               // suffix of a temporary file that is being written
 )
 
-// Format is the data directory format that this version reads and writes. Development builds wrote
-// the lower formats. Increase it whenever this version writes data that an earlier version cannot
-// read, so that the earlier version refuses to start before it changes anything.
+// Format is the data directory format that this version writes. Increase it whenever this version
+// writes data that an earlier version cannot read, so that the earlier version refuses to start
+// before it changes anything.
 //
 // A new feature level does not need a new format. Besides the format, the FORMAT file records the
 // highest feature level that the node has ever supported. A version that supports only a lower
 // level refuses to open the directory. A node therefore never goes back to a lower level. Other
 // nodes rely on this when they raise the level of the cluster.
 const Format = 12
+
+// OldestFormat is the lowest format that this version reads. It never rises, because stored data
+// must open in every later version. Development builds wrote the lower formats. The stores decode
+// all formats from this one on, so an upgrade rewrites only the FORMAT file.
+const OldestFormat = 10
 
 // FileNames returns the possible names of the Users or Rules file, one for each file format.
 func FileNames(name string) []string { return []string{name, name + ".yaml", name + ".json"} }
@@ -91,9 +96,9 @@ type Dir struct {
 	lock io.Closer
 }
 
-// Open locks a data directory for a node, creating it if necessary. It durably updates the FORMAT
-// file to this version's feature level. It returns vfs.ErrLocked while another process uses the
-// directory. Other possible errors are ErrFormat and ErrRestoring.
+// Open locks a data directory for a node, creating it if necessary, and calls Upgrade. It returns
+// vfs.ErrLocked while another process uses the directory. Other possible errors are ErrFormat and
+// ErrRestoring.
 func Open(fs vfs.FS, dir string) (*Dir, error) {
 	if err := fs.MkdirAll(dir); err != nil {
 		return nil, err
@@ -102,11 +107,18 @@ func Open(fs vfs.FS, dir string) (*Dir, error) {
 	if err != nil {
 		return nil, err
 	}
-	level, err := d.checkFormat()
-	if errors.Is(err, vfs.ErrNotExist) || err == nil && level < feature.Supported() {
-		err = d.Write(FormatFile, FormatText())
+	return d.closeOnError(d.Upgrade())
+}
+
+// Upgrade durably updates the FORMAT file to this version's format and feature level, so that
+// earlier versions refuse the directory. Call it before the stores are written. It returns an
+// ErrFormat if this version must not use the directory.
+func (d *Dir) Upgrade() error {
+	isCurrent, err := d.checkFormat()
+	if errors.Is(err, vfs.ErrNotExist) || err == nil && !isCurrent {
+		return d.Write(FormatFile, FormatText())
 	}
-	return d.closeOnError(err)
+	return err
 }
 
 // OpenReadOnly locks an existing data directory without upgrading it. It creates only the lock
@@ -244,12 +256,13 @@ func (d *Dir) closeOnError(err error) (*Dir, error) {
 	return d, nil
 }
 
-// checkFormat returns the feature level that FORMAT records. It returns an ErrFormat if this
-// version must not use the directory, and vfs.ErrNotExist if the directory is new.
-func (d *Dir) checkFormat() (feature.Level, error) {
+// checkFormat reports whether FORMAT records this version's format and feature level. It returns an
+// ErrFormat if this version must not use the directory, and vfs.ErrNotExist if the directory is
+// new.
+func (d *Dir) checkFormat() (isCurrent bool, err error) {
 	format, level, err := d.readFormat()
 	switch {
-	case errors.Is(err, vfs.ErrNotExist) && d.hasData(), err == nil && format < Format:
+	case errors.Is(err, vfs.ErrNotExist) && d.hasData(), err == nil && format < OldestFormat:
 		err = errDevelopmentBuild
 	case format > Format:
 		err = fmt.Errorf("%w: the data directory has format %d, and this version supports formats up to %d: use the version that wrote it, or a newer one", ErrFormat, format, Format)
@@ -257,7 +270,13 @@ func (d *Dir) checkFormat() (feature.Level, error) {
 		err = fmt.Errorf("%w: the data directory needs feature level %d, but this version of Millrace supports only up to level %d: use the version that wrote it, or a newer one",
 			ErrFormat, level, feature.Supported())
 	}
-	return level, err
+	return format == Format && level == feature.Supported(), err
+}
+
+// StoredFormat returns the format that the FORMAT file records, or 0 if it cannot be read.
+func (d *Dir) StoredFormat() int {
+	format, _, _ := d.readFormat() // opening the directory has reported any error
+	return format
 }
 
 // hasData reports whether the Log or State directory contains a file.
@@ -307,7 +326,7 @@ func (d *Dir) readFormat() (format int, level feature.Level, err error) {
 		return 0, 0, err
 	}
 	_, err = fmt.Sscanf(text, formatText, &format)
-	if _, rest, _ := strings.Cut(text, "\n"); err == nil && format == Format {
+	if _, rest, _ := strings.Cut(text, "\n"); err == nil && OldestFormat <= format && format <= Format {
 		_, err = fmt.Sscanf(rest, levelText, &level)
 	}
 	if err != nil {

@@ -36,7 +36,11 @@ func (m *Machine) freeBytes() int64 {
 	if limit == 0 {
 		return math.MaxInt64
 	}
-	return limit - int64(m.PendingBytes())
+	free := limit - int64(m.PendingBytes())
+	if stored := m.settings.MaxStoredBytes; stored > 0 {
+		return min(free, stored-int64(m.bytes))
+	}
+	return free
 }
 
 // holds reports whether g keeps messages pending until it has settled them. A consumer group always

@@ -2,6 +2,7 @@ package partition
 
 import (
 	"bytes"
+	"encoding/binary"
 	"encoding/hex"
 	"fmt"
 	"math/rand/v2"
@@ -76,6 +77,25 @@ func TestSnapshotEncodingIsStable(t *testing.T) {
 	m := New()
 	want(t, "restored", m.Restore(5, data), nil)
 	want(t, "bytes", [2]uint64{m.Bytes(), m.PendingBytes()}, [2]uint64{2024, 1019})
+}
+
+// A log of data format 10 can have setting 12, a limit that includes settled messages. A replay
+// must reject and drop the same messages as that version did.
+func TestFormat10LimitOfStoredBytes(t *testing.T) {
+	for overflow, offsets := range map[OverflowPolicy][2]uint64{Reject: {0, 5}, DropOldest: {11, 11}} {
+		r := newRig(t, Settings{})
+		r.group("a")
+		r.apply(binary.AppendUvarint(append(AppendConfigure(nil, &Settings{MaxBytes: 2000, Overflow: overflow}), 12), 5000))
+		r.publish(sized(10))
+		for range 10 {
+			r.publish(sized(1000))
+			_, end := r.m.Offsets()
+			r.settleRange("a", causeSettled, 1, end)
+			r.restart()
+		}
+		start, end := r.m.Offsets()
+		want(t, "offsets", [2]uint64{start, end}, offsets)
+	}
 }
 
 func TestLosses(t *testing.T) {

@@ -122,11 +122,12 @@ func (m *Machine) enforceLimits() {
 			m.discard(m.startForDepth(limit), LostToOverflow)
 		}
 	}
+	stored := s.MaxBytes
 	if s.MaxBytes > 0 && m.tracksPending() {
 		m.dropPendingBytes()
-		return
+		stored = s.MaxStoredBytes
 	}
-	for s.MaxBytes > 0 && m.bytes > uint64(s.MaxBytes) && m.head.run.end() < m.index.last.end() {
+	for stored > 0 && m.bytes > uint64(stored) && m.head.run.end() < m.index.last.end() {
 		m.discard(m.head.run.end(), LostToOverflow)
 	}
 }

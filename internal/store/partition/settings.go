@@ -98,6 +98,11 @@ type Settings struct {
 	// certificates, because the partition may miss their successors.
 	BirthScope int64
 
+	// MaxStoredBytes, unless 0, limits the stored messages of a work queue with MaxBytes, including
+	// settled ones. Only data format 10 set it. It must apply when such a log is replayed, or later
+	// messages would get other offsets. The next leader resets it.
+	MaxStoredBytes int64
+
 	// Paused stops deliveries. Publishing is not affected.
 	Paused bool
 
@@ -145,7 +150,7 @@ func (s *Settings) Check() error {
 func (s *Settings) numbers() []*int64 {
 	return []*int64{
 		&s.MaxAge, &s.MaxBytes, &s.MaxDepth, &s.MaxMessageSize, &s.Lease, &s.MaxDeliveries, &s.Backoff, &s.BackoffMax,
-		&s.DedupWindow, &s.DedupLimit, &s.MaxGroups, &s.BirthScope,
+		&s.DedupWindow, &s.DedupLimit, &s.MaxGroups, &s.BirthScope, &s.MaxStoredBytes,
 	}
 }
 
