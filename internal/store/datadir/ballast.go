@@ -3,7 +3,6 @@ package datadir
 import (
 	"errors"
 	"path"
-	"sync"
 
 	"github.com/millrace-mq/millrace/internal/platform/vfs"
 )
@@ -17,18 +16,22 @@ const BallastFile = "BALLAST"
 type Ballast struct {
 	dir  *Dir
 	size int64
-	mu   sync.Mutex // serializes Reserve and Release
+	// busy is a semaphore that serializes Reserve and Release. They wait for the disk, and a wait
+	// for a mutex would stop the clock of a simulation.
+	busy chan struct{}
 }
 
 // Ballast returns the directory's ballast of size bytes, without allocating it. A size of 0
 // disables the ballast.
-func (d *Dir) Ballast(size int64) *Ballast { return &Ballast{dir: d, size: size} }
+func (d *Dir) Ballast(size int64) *Ballast {
+	return &Ballast{dir: d, size: size, busy: make(chan struct{}, 1)}
+}
 
 // Reserve allocates the ballast file if it is not allocated yet. Too little free disk space is not
 // an error.
 func (b *Ballast) Reserve() error {
-	b.mu.Lock()
-	defer b.mu.Unlock()
+	b.busy <- struct{}{}
+	defer func() { <-b.busy }()
 	if b.size == 0 {
 		return nil
 	}
@@ -48,8 +51,8 @@ func (b *Ballast) Reserve() error {
 
 // Release deletes the ballast file to free its disk space.
 func (b *Ballast) Release() error {
-	b.mu.Lock()
-	defer b.mu.Unlock()
+	b.busy <- struct{}{}
+	defer func() { <-b.busy }()
 	err := b.dir.fs.Remove(path.Join(b.dir.path, BallastFile))
 	if errors.Is(err, vfs.ErrNotExist) {
 		return nil

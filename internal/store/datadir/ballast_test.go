@@ -2,7 +2,10 @@ package datadir
 
 import (
 	"errors"
+	"sync"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/millrace-mq/millrace/test/faultydisk"
 )
@@ -41,4 +44,28 @@ func TestBallast(t *testing.T) {
 	if err := d.Close(); err != nil {
 		t.Error(err)
 	}
+}
+
+// The log's preparer and its reclaimer can need the ballast at once. Simulated time must pass while
+// one of them waits for a slow disk, or this test never ends.
+func TestBallastIsSharedOnSlowDisk(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		fs := faultydisk.New(1)
+		d, err := Open(fs, "data")
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer d.Close()
+		fs.Watch(func() { time.Sleep(time.Millisecond) })
+		b := d.Ballast(1 << 20)
+		var users sync.WaitGroup
+		for range 2 {
+			users.Go(func() {
+				if err := errors.Join(b.Reserve(), b.Release()); err != nil {
+					t.Error(err)
+				}
+			})
+		}
+		users.Wait()
+	})
 }
