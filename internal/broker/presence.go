@@ -147,7 +147,13 @@ func (s statusWorker) Hold(o *status.Routing, writesAhead bool, ready func(statu
 		p := w.Begin(o.Message)
 		p.version, p.writesAhead = o.Version, writesAhead
 		p.waits, p.pending = true, write
-		_ = p.retain() // fails only if there is a newer status, which o.OnArrival then repeats
+		// It fails only if the store has a newer status, which o.OnArrival then repeats, or this
+		// one. A low disk may have rejected the write of either.
+		if p.retain() != nil && writesAhead {
+			write.Expect()
+			topic := o.Message.Topic
+			b.Retained.Save(topic, func() uint64 { return b.Retained.retainedVersion(topic) }, func(err error) { write.Done(0, err) })
+		}
 	}
 	write.Done(0, nil)
 }

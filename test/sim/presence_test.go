@@ -72,3 +72,29 @@ func TestWrongStatusIsDetected(t *testing.T) {
 		t.Errorf("not found: %v", s)
 	}
 }
+
+// A cluster of one withholds online statuses from queues and sessions while its disk is low. It
+// must write them to disk before it releases them, or a crash leaves the clients online.
+func TestWithheldStatusIsStoredBeforeItIsRouted(t *testing.T) {
+	if delegate(t) {
+		return
+	}
+	// The first visitor determines when the rejected writes are retried.
+	for _, first := range []time.Duration{3 * time.Second, 3500 * time.Millisecond} {
+		p := presencePlan(1, Fault{Kind: lowDisk, For: 6 * time.Second})
+		p.Standalone, p.Clients = false, nil
+		for i := range 10 {
+			delay := first + time.Duration(i)*100*time.Millisecond
+			p.Clients = append(p.Clients, PlannedClient{Name: fmt.Sprint("visitor", i), Role: visitor, Burst: 1, ConnectDelay: delay})
+		}
+		p.script = func(w *World) {
+			for isRouted := false; !isRouted && w.publishCtx.Err() == nil; w.sleep(10 * time.Millisecond) {
+				w.mu.Lock()
+				isRouted = w.statusViews["statuses-persistent"]["visitor5"].State == presence.Online
+				w.mu.Unlock()
+			}
+			w.injectFault(&Fault{Kind: kill, For: time.Second})
+		}
+		checkPlan(t, p)
+	}
+}

@@ -252,6 +252,8 @@ func TestRegressionSeeds(t *testing.T) {
 		"a node resends a message from before a subscription": 81470072,
 		"a wait for disk space stops the simulated clock":     64000099,
 		"an isolated node is rebuilt":                         81470063,
+		"two waits for the ballast stop the simulated clock":  67080035,
+		"a withheld status is routed before it is stored":     67080071,
 	} {
 		t.Run(name, func(t *testing.T) { checkKnownSeed(t, seed) })
 	}
