@@ -462,7 +462,7 @@ func (w *World) checkCapturedPresence(p *PlannedClient) {
 		}
 	}
 	for _, s := range w.presences {
-		if !consumed || s.client != p || !s.announced || !w.mustPublishWill(s) || w.returnsWithinGrace(s) {
+		if !consumed || s.client != p || !s.announced || !w.mustPublishWill(s) || w.mayReturnWithinGrace(s) {
 			continue
 		}
 		if !captured[s.willPayload()] {
@@ -500,7 +500,7 @@ func (w *World) checkWill(s *presenceConnection, v *subscriberConnection, later 
 		if n > 0 {
 			w.report.addViolation(ruleWill, p.Name, fmt.Sprintf("%s returns within the grace period, but its will was published", p.Name))
 		}
-	case n == 0 && waits && w.mustPublishWill(s) && !slices.ContainsFunc(later, afterwards):
+	case n == 0 && waits && w.mustPublishWill(s) && !w.mayReturnWithinGrace(s) && !slices.ContainsFunc(later, afterwards):
 		w.report.addViolation(ruleWill, p.Name+" "+v.client.Name, fmt.Sprintf("%s's connection %d to %s is lost, but %s never receives its will", p.Name, s.number, nameOf(s.node), v.client.Name))
 	}
 }
@@ -509,12 +509,31 @@ func (w *World) checkWill(s *presenceConnection, v *subscriberConnection, later 
 // mqtt.will_grace_period after the first node started again. The caller holds mu.
 func (w *World) returnsWithinGrace(s *presenceConnection) bool {
 	started := slices.IndexFunc(w.starts, s.until.Before)
-	allStopped := len(w.nodes) == 1 || w.hasFault(s.until, s.until, func(f *Fault) bool { return f.Kind == killAll })
-	if !allStopped || !s.lost || started < 0 || s.client.NewIDs {
-		return false
+	return started >= 0 && w.returnsAfterOutage(s, w.starts[started].Add(config.Default().MQTT.WillGracePeriod))
+}
+
+// mayReturnWithinGrace is like returnsWithinGrace for the latest possible end of the grace period.
+// The period begins when a node has loaded the session, and begins again if that node stops. The
+// caller holds mu.
+func (w *World) mayReturnWithinGrace(s *presenceConnection) bool {
+	period := willTimeout // a cluster must first elect the session's owner
+	if w.plan.Standalone {
+		period = config.Default().MQTT.WillGracePeriod
 	}
-	end := w.starts[started].Add(config.Default().MQTT.WillGracePeriod)
-	return slices.ContainsFunc(w.presences, func(next *presenceConnection) bool {
+	end := s.until
+	for _, t := range w.injected {
+		if t.fault.stopsNodes() && t.overlaps(s.until, end) && t.until.Add(period).After(end) {
+			end = t.until.Add(period)
+		}
+	}
+	return w.returnsAfterOutage(s, end)
+}
+
+// returnsAfterOutage reports whether a connection was lost because all nodes stopped, and its
+// client reconnected before the given time. The caller holds mu.
+func (w *World) returnsAfterOutage(s *presenceConnection, end time.Time) bool {
+	allStopped := len(w.nodes) == 1 || w.hasFault(s.until, s.until, func(f *Fault) bool { return f.Kind == killAll })
+	return allStopped && s.lost && !s.client.NewIDs && slices.ContainsFunc(w.presences, func(next *presenceConnection) bool {
 		return next.client == s.client && next.number > s.number && next.since.Before(end)
 	})
 }

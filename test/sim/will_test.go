@@ -295,3 +295,30 @@ func TestWillRanksAtTheLossOfItsSocket(t *testing.T) {
 	}
 	checkPlan(t, p)
 }
+
+// planOutage returns a plan for a single node with a device that returns after the given time, and
+// a persistent session that watches it.
+func planOutage(device PlannedClient, faults ...Fault) *Plan {
+	device.Name, device.Role, device.Topic, device.QoS = "device", presenceClient, "is/device", 2
+	watcher := PlannedClient{Name: "watcher", Role: subscriber, Topic: "is/#", QoS: 2, Persistent: true}
+	return &Plan{Seed: 1, Nodes: 1, Standalone: true, Length: 25 * time.Second, Clients: []PlannedClient{device, watcher}, Faults: faults}
+}
+
+// A second crash restarts the grace period, so a client that returns soon after it has no will
+// published. The checker must still notice a missing will if the client returns later.
+func TestGracePeriodRestartsAfterSecondCrash(t *testing.T) {
+	if delegate(t) {
+		return
+	}
+	crashes := []Fault{{Kind: kill, At: 3 * time.Second, For: 4 * time.Second}, {Kind: kill, At: 11500 * time.Millisecond, For: time.Second}}
+	checkPlan(t, planOutage(PlannedClient{Persistent: true, OfflineFor: 11 * time.Second}, crashes...))
+	p := planOutage(PlannedClient{Persistent: true, OfflineFor: 15 * time.Second}, crashes...)
+	p.plant = func(w *World) {
+		for _, v := range w.connections {
+			v.status = nil
+		}
+	}
+	if s := run(t, p); !s.Violates(ruleWill) {
+		t.Errorf("a missing will is not found: %v", s)
+	}
+}
