@@ -58,7 +58,8 @@ func (b *Broker) leave(w *Worker, c *Client, reason LeaveReason) (left disconnec
 // be done after the client's mutex is released.
 type disconnectLeftovers struct {
 	will    *session.Will
-	guarded uint64 // connection number if peers also have the will
+	guarded uint64     // connection number if peers also have the will
+	record  willRecord // the stored will of a clean session, even if will is nil
 	// moved holds the shared subscription and queue messages to reassign.
 	moved     []session.ReturnedMessage
 	departure *deferredSessionCleanup // session store update to make afterward; may be nil
@@ -70,6 +71,8 @@ func (w *Worker) processLeftovers(c *Client, left disconnectLeftovers) {
 	s := left.departure.begin()
 	if left.will != nil {
 		w.b.Wills.publishWill(w, c, &left, s)
+	} else {
+		left.record.remove(batchedAndSynced)
 	}
 	w.reassignReturned(c, left.moved)
 	if s != nil {

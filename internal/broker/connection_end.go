@@ -83,7 +83,7 @@ func (c *Connection) detachClient(w *Worker, interrupted bool) {
 		reason = SessionEnded
 	}
 	left := w.b.leave(w, client, reason)
-	left.will, left.guarded = end.Will, guarded
+	left.will, left.guarded, left.record = end.Will, guarded, w.b.Wills.takeRecord(client)
 	who, number := client.identity(), w.b.Events.eventNumber(w, client)
 	client.mu.Unlock()
 	w.countConnected(client, -1)

@@ -310,6 +310,7 @@ func (h *handshake) completeAttach(w *Worker, client *Client, owned *sessionstor
 		client.connNumber = w.peers.Connected(client.id(), client.user(), will)
 		w.b.Wills.forgetHeldWill(client.id(), client.user(), client.connNumber)
 	}
+	w.b.Wills.storeRetainedWill(client)
 	h.beginTracking(w, who)
 	w.b.Shards.parkedMessages.release(w, client, h.reattach != nil)
 	client.setOnline(w.b, true)

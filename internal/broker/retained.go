@@ -177,6 +177,7 @@ func (rm *RetainedMessages) sweepRetained(stop <-chan struct{}) {
 				b.peers.ForgetUnsharedTombstones()
 			}
 			b.blobs.sweep(b.clock.Now())
+			b.Wills.storeUnsaved()
 			if b.Overload.Stats().WaitingTasks == 0 { // they may include wills
 				b.Wills.topics.sweep(b.awake(), b.limits.Load().WillGrace+willWatchTime)
 			}

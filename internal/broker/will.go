@@ -23,6 +23,7 @@ type Wills struct {
 	b *Broker
 
 	held          heldWills
+	stored        storedWills
 	topics        willTopics
 	late          lateWills
 	inFlight      willsInFlight
@@ -40,8 +41,8 @@ func (ws *Wills) init(b *Broker) {
 // session to its outbox, so that the session's next owner cannot publish the will again. A
 // reconnecting client waits for that move, so the client's new messages follow the will.
 //
-// In all other cases the will's copy, in the ended session or on the peers, is deleted only after
-// every destination has the will. s, if not nil, waits for that.
+// In all other cases the will's copy, on disk or on the peers, is deleted only after every
+// destination has the will. s, if not nil, waits for that.
 func (ws *Wills) publishWill(w *Worker, c *Client, left *disconnectLeftovers, s *pendingAck) {
 	m, d := left.will.Message(w.turn.Now(), c.sess.Sender()), left.departure.continuingSession()
 	ws.recordDisconnect(left.will, 0)
@@ -63,6 +64,8 @@ func (ws *Wills) publishWill(w *Worker, c *Client, left *disconnectLeftovers, s 
 		if s != nil {
 			s.Expect()
 			o.onArrival = func() { s.Done(0, nil); w.b.flushState() }
+		} else if record := left.record; record.shard != nil {
+			o.onArrival = func() { record.remove(sessionstore.CommitWaiters{}); w.b.flushState() }
 		}
 		w.routeOwn(o, firstRouting)
 		return

@@ -10,7 +10,6 @@ import (
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/internal/protocol/tenant"
-	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 )
 
@@ -143,11 +142,7 @@ func (ws *Wills) postponeEndingWill(w *Worker, c *Client, will *session.Will, gr
 	case c.hasFlag(willGuarded) && !b.closing.Load() && (grace > 0 || !b.peers.IsConfirmedAlive()):
 		ws.holdWill(c, will, w.turn.Awake()+grace)
 		return nil
-	case grace > 0 && b.closing.Load() && b.peers == nil && b.sessions != nil && b.sessions.Grow(len(will.Topic)+len(will.Payload)):
-		// This node is stopping. Store the will, so that the node publishes it after the restart.
-		shard := b.sessions.Shard(sessionstore.ShardOf(c.id()))
-		head := session.Snapshot{ClientID: c.id(), User: c.user(), Version: c.sess.Head().Version, Will: will}
-		shard.Head(sessionstore.CommitWaiters{}, shard.NewSession(), &head)
+	case grace > 0 && b.closing.Load() && b.peers == nil && b.sessions != nil && ws.storeForRestart(c, will):
 		w.MarkDirty()
 		return nil
 	}

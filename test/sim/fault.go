@@ -146,6 +146,9 @@ func (f *Fault) affectsWrites() bool {
 	return f.Kind == slowDisk || f.Kind == badDisk || f.Kind == fullDisk
 }
 
+// limitsSpace reports whether the fault leaves a disk with less than storage.min_free.
+func (f *Fault) limitsSpace() bool { return f.Kind == lowDisk || f.Kind == fullDisk }
+
 // disrupts reports whether the fault is an outage of a node, a link or a disk. Other faults, such
 // as low disk space, a full queue or a reload, never justify a lost or duplicated message.
 func (f *Fault) disrupts() bool { return f.stopsNodes() || f.affectsLinks() || f.affectsWrites() }

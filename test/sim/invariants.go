@@ -494,7 +494,7 @@ func (w *World) checkWill(s *presenceConnection, v *subscriberConnection, later 
 	switch {
 	case s.until.IsZero() && n > 0:
 		w.report.addViolation(ruleWill, p.Name, fmt.Sprintf("%s is connected to %s, but its will was published", p.Name, nameOf(s.node)))
-	case n > 1 && (!v.client.Persistent || min(p.QoS, v.client.QoS) == 2):
+	case n > 1 && (!v.client.Persistent || min(p.QoS, v.client.QoS) == 2) && !w.mayRepeatStoredWill(s):
 		w.report.addViolation(ruleWill, p.Name+" "+v.client.Name, fmt.Sprintf("the will of %s's connection %d to %s is published %d times", p.Name, s.number, nameOf(s.node), n))
 	case w.mustPublishWill(s) && w.returnsWithinGrace(s):
 		if n > 0 {
@@ -564,12 +564,12 @@ func (w *World) mustPublishWill(s *presenceConnection) bool {
 			lowPeer = lowPeer || t.fault.From != s.node
 		case kill, restart, move:
 			ended++
-			if len(w.nodes) == 1 && !s.client.Persistent {
+			if len(w.nodes) == 1 && !w.isWillStored(s) {
 				return false // the will was only in memory
 			}
 		case killAll:
 			ended++
-			if !s.client.Persistent {
+			if !w.isWillStored(s) {
 				return false
 			}
 		default:
@@ -580,6 +580,29 @@ func (w *World) mustPublishWill(s *presenceConnection) bool {
 		return false
 	}
 	return ended <= 1 && !(s.abrupt && ended == 1 && !w.nodeOutlivesClient(s))
+}
+
+// willStoreTime is how long a single node may take to store or delete the will of a clean session.
+const willStoreTime = 250 * time.Millisecond
+
+// isWillStored reports whether a connection's will was on disk when the connection ended. The
+// caller holds mu.
+func (w *World) isWillStored(s *presenceConnection) bool {
+	const retryTime = 3 * time.Second // until the node has noticed the space, and has tried again
+	wasShort := func(at time.Time) bool { return w.hasFault(at.Add(-retryTime), at, (*Fault).limitsSpace) }
+	return s.client.Persistent || w.plan.Standalone && s.until.Sub(s.since) > willStoreTime && !(wasShort(s.since.Add(willStoreTime)) && wasShort(s.until))
+}
+
+// mayRepeatStoredWill reports whether a single node may have stopped after it published the will of
+// a clean session, and before it deleted the stored copy. The caller holds mu.
+func (w *World) mayRepeatStoredWill(s *presenceConnection) bool {
+	end := s.until.Add(willStoreTime)
+	for _, t := range w.injected {
+		if (t.fault.limitsSpace() || t.fault.Kind == badDisk) && t.overlaps(s.until.Add(-answerTime), end) {
+			end = t.until.Add(answerTime)
+		}
+	}
+	return w.plan.Standalone && !s.client.Persistent && s.abrupt && w.hasFault(s.until, end, (*Fault).stopsNodes)
 }
 
 // nodeOutlivesClient reports whether the node ran long enough after an abrupt disconnect to publish

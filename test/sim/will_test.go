@@ -322,3 +322,74 @@ func TestGracePeriodRestartsAfterSecondCrash(t *testing.T) {
 		t.Errorf("a missing will is not found: %v", s)
 	}
 }
+
+// A single node publishes the retained will of a clean session once after a crash or a restart,
+// unless the client returns within the grace period.
+func TestSingleNodeKeepsWillOfCleanSession(t *testing.T) {
+	if delegate(t) {
+		return
+	}
+	for _, kind := range []faultKind{kill, restart} {
+		for _, offline := range []time.Duration{willTimeout, 20 * time.Second} {
+			checkPlan(t, planOutage(PlannedClient{OfflineFor: offline}, Fault{Kind: kind, At: time.Second, For: 4 * time.Second}))
+		}
+	}
+}
+
+// After a crash, only the devices that were still connected become offline, and no stored will
+// remains for a second crash.
+func TestCrashPublishesOnlyPendingWills(t *testing.T) {
+	if delegate(t) {
+		return
+	}
+	p := &Plan{Seed: 1, Nodes: 1, Standalone: true, Length: 30 * time.Second, Faults: []Fault{
+		{Kind: lowDisk, At: 2 * time.Second, For: 4 * time.Second},
+		{Kind: kill, At: 10 * time.Second, For: time.Second},
+		{Kind: kill, At: 20 * time.Second, For: time.Second},
+	}}
+	want := map[string]string{
+		"is/connected": "offline", "is/low-disk": "offline", "is/disconnected": "online", "is/dropped": "replaced", "is/taken-over": "online",
+		"is/reset": "replaced",
+	}
+	p.script = func(w *World) {
+		sleepUntil := func(at time.Duration) { time.Sleep(time.Until(w.epoch.Add(at))) }
+		connect := func(name string, hasWill bool) *client.Client {
+			o := client.Options{CleanStart: true}
+			if hasWill {
+				o.Will = &mqtt.Will{Topic: []byte("is/" + name), QoS: 1, Retain: true, Payload: []byte("offline")}
+			}
+			c, _ := w.dial(&PlannedClient{Name: name}, w.runCtx, o)
+			context.AfterFunc(w.runCtx, func() { _ = c.Close() })
+			return c
+		}
+		retain := func(name, status string) {
+			m := &mqtt.Publish{Topic: []byte("is/" + name), QoS: 1, Retain: true, Payload: []byte(status)}
+			if err := connect("backend", false).Publish(w.runCtx, m); err != nil {
+				t.Error(err)
+			}
+		}
+		devices := map[string]*client.Client{}
+		for _, name := range []string{"connected", "disconnected", "dropped", "taken-over", "reset"} {
+			devices[name] = connect(name, true)
+		}
+		sleepUntil(5 * time.Second)
+		connect("low-disk", true)
+		sleepUntil(9 * time.Second)
+		devices["disconnected"].Disconnect(nil)
+		_ = devices["dropped"].Close()
+		connect("taken-over", false)
+		time.Sleep(willStoreTime)
+		for _, name := range []string{"connected", "low-disk", "disconnected", "taken-over"} {
+			retain(name, "online")
+		}
+		retain("dropped", "replaced")
+		sleepUntil(19 * time.Second)
+		retain("reset", "replaced")
+	}
+	p.plant = func(w *World) {
+		if !maps.Equal(w.retained[0], want) {
+			t.Errorf("the node retains %v, want %v", w.retained[0], want)
+		}
+	}
+	checkPlan(t, p)
+}
