@@ -10,6 +10,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -21,17 +22,32 @@ import (
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-var old = flag.String("old", "", "the `commit` that TestUpgrade upgrades from, or \".\" for the working tree")
+var (
+	old        = flag.String("old", "", "the `commit` or binary that TestUpgrade upgrades from node by node, or \".\" for the working tree")
+	oldStopped = flag.String("old-stopped", "", "the `commit` or binary that TestUpgrade upgrades from with all nodes stopped")
+)
 
-// The nodes get a rolling upgrade from the version in the flag -old to a build of the working tree
-// with one more feature level. Meanwhile, clients use a queue, durable sessions and retained
-// messages. No acknowledged message is lost, and no interruption lasts longer than a failover.
-// After each restart, every node creates and alters a queue.
+// A cluster is upgraded from earlier versions to the working tree. Meanwhile, clients use a queue,
+// durable sessions and retained messages. No acknowledged message is lost, the feature level rises,
+// and the old default limits end.
+//
+// In the rolling upgrade, no interruption lasts longer than a failover. After each restart, every
+// node creates and alters a queue.
 func TestUpgrade(t *testing.T) {
-	if *old == "" {
+	t.Run("stopped", func(t *testing.T) { testUpgrade(t, *oldStopped, false) })
+	t.Run("rolling", func(t *testing.T) { testUpgrade(t, *old, true) })
+}
+
+func testUpgrade(t *testing.T, from string, isRolling bool) {
+	if from == "" {
 		t.Skip("make test-long NAME=upgrade")
 	}
-	before, now := buildOld(t, *old), buildProgram(t, "../..", "nextlevel")
+	before, tag, level := buildOld(t, from), "", feature.Supported()
+	oldLevel := readSupportedLevel(t, before)
+	if oldLevel == level { // there must be a level to rise to
+		tag, level = "nextlevel", level+1
+	}
+	now := buildProgram(t, "../..", tag)
 	ctx, cancel := context.WithTimeout(t.Context(), 5*testTimeout)
 	defer cancel()
 	c, err := chaos.StartCluster(ctx, chaos.ClusterOptions{Program: before, Nodes: 3, Settings: []string{"queues.defaults.partitions=3"}})
@@ -55,25 +71,25 @@ func TestUpgrade(t *testing.T) {
 		time.Sleep(time.Second) // run each mix of versions under load
 	}
 	whole()
+	stored := storeForAbsentReceivers(ctx, t, c)
 	var created []string
-	for i, n := range c.Nodes {
-		if level := readFeatureLevel(ctx, t, n.Admin); level > feature.Supported() {
-			t.Errorf("the feature level is %d before %s is upgraded", level, n.Name)
+	steps := [][]*chaos.Node{c.Nodes}
+	if isRolling {
+		steps = slices.Collect(slices.Chunk(c.Nodes, 1))
+	}
+	for i, nodes := range steps {
+		if level := readFeatureLevel(ctx, t, nodes[0].Admin); level > oldLevel {
+			t.Errorf("the feature level is %d before %s is upgraded", level, nodes[0].Name)
 		}
 		o := load.Outage("restart")
-		if err := n.Stop(); err != nil {
-			t.Fatal(err)
+		replaceProgram(ctx, t, c, nodes, now)
+		if <-o.Over(); isRolling {
+			t.Logf("%s upgraded: the queue took no messages for %v", nodes[0].Name, o.Took())
 		}
-		n.Program = now
-		if err := n.Start(ctx); err != nil {
-			t.Fatal(err)
-		}
-		<-o.Over()
-		t.Logf("%s upgraded: the queue took no messages for %v", n.Name, o.Took())
 		whole()
 		created = append(created, changeQueues(ctx, t, c, i)...)
 	}
-	checkQueues(ctx, t, c, created)
+	checkQueues(ctx, t, c, created, level)
 	r := load.Drain(ctx)
 	t.Logf("queue %+v", r.MessageCounts)
 	for _, o := range r.Others {
@@ -85,9 +101,40 @@ func TestUpgrade(t *testing.T) {
 	// failover is in milliseconds. A failed node is detected much sooner unless the machine is
 	// busy.
 	const failover = 2000
-	if worst := r.Worst("restart"); worst > failover {
+	if worst := r.Worst("restart"); isRolling && worst > failover {
 		t.Errorf("the queue took no messages for %v ms", worst)
 	}
+	t.Run("old messages", func(t *testing.T) { stored.checkOld(ctx, t) })
+	t.Run("old limits", func(t *testing.T) { stored.checkGrowth(ctx, t) })
+}
+
+// replaceProgram stops the nodes, and then starts them with another binary.
+func replaceProgram(ctx context.Context, t *testing.T, c *chaos.Cluster, nodes []*chaos.Node, program string) {
+	t.Helper()
+	for _, n := range nodes {
+		if err := n.Stop(); err != nil {
+			t.Fatal(err)
+		}
+		n.Program = program
+	}
+	if err := c.Revive(ctx); err != nil {
+		describe(ctx, t, c)
+		t.Fatal(err)
+	}
+}
+
+// readSupportedLevel returns the highest feature level that a binary supports.
+func readSupportedLevel(t *testing.T, program string) (level feature.Level) {
+	t.Helper()
+	out, err := exec.Command(program, "version").Output()
+	if err == nil {
+		_, number, _ := strings.Cut(string(out), "feature level ")
+		_, err = fmt.Sscan(number, &level)
+	}
+	if err != nil {
+		t.Fatalf("%s version: %v\n%s", program, err, out)
+	}
+	return level
 }
 
 // changeQueues creates a queue through each node and alters it through the next one. The third node
@@ -142,13 +189,13 @@ func awaitQueue(ctx context.Context, t *testing.T, url string, maxDepth int) {
 
 // checkQueues checks that the feature level has risen, that all nodes have the altered queues of
 // changeQueues, and that each queue delivers its own two messages.
-func checkQueues(ctx context.Context, t *testing.T, c *chaos.Cluster, names []string) {
+func checkQueues(ctx context.Context, t *testing.T, c *chaos.Cluster, names []string, want feature.Level) {
 	t.Helper()
 	for _, n := range c.Nodes {
 		for _, name := range names {
 			awaitQueue(ctx, t, "http://"+n.Admin+"/api/v1/queues/"+name, 300)
 		}
-		if level := readFeatureLevel(ctx, t, n.Admin); level != feature.Supported()+1 {
+		if level := readFeatureLevel(ctx, t, n.Admin); level != want {
 			t.Errorf("%s is at feature level %d", n.Name, level)
 		}
 	}
@@ -191,10 +238,13 @@ func describe(ctx context.Context, t *testing.T, c *chaos.Cluster) {
 	}
 }
 
-// buildOld builds the binary of a commit, or of the working tree if commit is ".". It skips the
-// test if the commit is not available.
+// buildOld builds the binary of a commit, or of the working tree if commit is ".". An absolute path
+// names a binary that is already built. It skips the test if the commit is not available.
 func buildOld(t *testing.T, commit string) string {
 	t.Helper()
+	if filepath.IsAbs(commit) {
+		return commit
+	}
 	if commit == "." {
 		return buildProgram(t, "../..", "")
 	}
