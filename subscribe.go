@@ -41,8 +41,9 @@ type Subscription struct {
 //
 // A slow handler does not slow down publishers. The broker buffers messages up to
 // Config.Limits.MaxQueuedMessages and MaxQueuedBytes, and then drops them as for any slow client,
-// at every QoS. It logs these drops and counts them in its metrics. To avoid losing messages,
-// consume a durable queue. Keep alive settings do not limit how long a handler may block, but
+// at every QoS. The subscription is not stored, so their default means 1,000 messages and 16 MiB.
+// The broker logs these drops and counts them in its metrics. To avoid losing messages, consume a
+// durable queue. Keep alive settings do not limit how long a handler may block, but
 // Config.Limits.AckTimeout does, if it is set.
 //
 // The subscription lasts until it is closed, the node stops, or the broker disconnects it, for

@@ -229,7 +229,7 @@ func configSetCommand() *cobra.Command {
 		Use: "set KEY=VALUE...", Short: "Change single cluster settings", Args: argRange(1, math.MaxInt),
 		Long: `Change cluster settings in one step. The next "millrace config apply" replaces the change unless
 its file has it too. What the file of a standalone node sets cannot be changed.`,
-		Example: "  millrace config set limits.max_queued_messages=50000\n  millrace config set access.rules=rules.yaml",
+		Example: "  millrace config set limits.max_inflight=100\n  millrace config set access.rules=rules.yaml",
 	}, func(assignments []string) error {
 		a.change.Set = map[string]string{}
 		given := config.Document{}
@@ -251,7 +251,7 @@ func configUnsetCommand() *cobra.Command {
 	a := new(configChangeCommand)
 	return a.bindChange(&cobra.Command{
 		Use: "unset KEY...", Short: "Reset cluster settings to their defaults, or remove entries", Args: argRange(1, math.MaxInt),
-		Example: "  millrace config unset limits.max_queued_messages\n  millrace config unset connectors.warehouse",
+		Example: "  millrace config unset limits.max_inflight\n  millrace config unset connectors.warehouse",
 	}, func(keys []string) error {
 		a.change.Unset = keys
 		return nil

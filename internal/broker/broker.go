@@ -143,10 +143,12 @@ type Broker struct {
 	Importer  Importer
 	Overload  Overload
 	Tenants   Tenants
+	Share     SessionShare
 	Presence  *status.Tracker
 
 	o        Options
-	limits   atomic.Pointer[Limits]
+	limits   atomic.Pointer[Limits] // in effect at the cluster's feature level
+	settings limitSettings
 	poller   *netpoll.Poller
 	loops    []*netpoll.Loop
 	clients  *clientRegistry
@@ -182,6 +184,7 @@ type Broker struct {
 	isMemoryFull   atomic.Bool  // true while memory use is close to the limit
 	readAhead      atomic.Int64 // see session.Limits.ReadAhead
 	pager          *pager
+	queueReads     chan struct{} // see readQueue
 	burstMemory    *atomic.Int64 // see session.Limits.BurstMemory; nil without a memory limit
 
 	messageExpiry messageExpiry
@@ -226,6 +229,7 @@ func New(o Options, poller *netpoll.Poller) *Broker {
 	b.drops = drop.NewReporter((*dropObserver)(b))
 	b.history.fetcher = replay.NewFetcher(b.clock)
 	b.Tenants.init(b)
+	b.Share.b, b.queueReads = b, make(chan struct{}, 1)
 	poller.OnFailedHandshake(b.recordFailedHandshake)
 	b.expiry = clock.NewTimer(b.awake, b.onExpiry)
 	b.messageExpiry.init(b)
@@ -260,9 +264,9 @@ func (b *Broker) MaxTopicLevels() int { return b.limits.Load().MaxTopicLevels }
 // must not be on an event loop.
 func (b *Broker) SetLimits(l *Limits) {
 	l.Session.Observer, l.Session.BurstMemory, l.Session.ReadAhead = (*sessionDropObserver)(b), b.burstMemory, &b.readAhead
-	b.limits.Store(l)
-	b.Retained.store.SetLimits(l.Retained)
-	b.updateSessionLimits()
+	b.settings.mu.Lock()
+	defer b.settings.mu.Unlock()
+	b.applyLimits(l)
 }
 
 // SetStartOptions sets the maximum delay of refusals, Options.SysInterval and Options.Presence. A
@@ -281,6 +285,7 @@ func (b *Broker) Start() {
 	b.running.Go(func() { b.messageExpiry.timer.Run(b.stop) })
 	b.running.Go(func() { b.Retained.sweepRetained(b.stop) })
 	b.running.Go(b.Wills.correctLateWills)
+	b.running.Go(func() { b.Share.run(b.stop) })
 	if b.o.MemoryLimit > 0 {
 		b.running.Go(func() { b.watchMemory(b.stop) })
 	}

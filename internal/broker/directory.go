@@ -180,31 +180,6 @@ func (dir *Directory) Backlogs(minMessages, limit int) map[string]Backlog {
 	return found
 }
 
-// FindFillingSessions returns up to limit offline sessions whose queue has reached the fraction
-// minUsed of its limit. The result maps each client ID to the fraction in use. In other respects it
-// is like Backlogs.
-func (dir *Directory) FindFillingSessions(minUsed float64, limit int) map[string]float64 {
-	found := map[string]float64{}
-	var batch []*Client
-	for i := 0; i < registryShards && len(found) < limit; i++ {
-		batch = dir.b.clients.appendShard(batch[:0], i)
-		for _, c := range batch {
-			if len(found) == limit || c.load() == 0 || c.hasFlag(online) || dir.b.isOwnClient(c.id()) {
-				continue
-			}
-			c.mu.Lock()
-			if used := c.sess.QueueUsage(); used >= minUsed {
-				found[c.id()] = used
-			}
-			c.mu.Unlock()
-		}
-		if len(batch) >= yieldAfterClients {
-			runtime.Gosched()
-		}
-	}
-	return found
-}
-
 // yieldAfterClients is a threshold for Backlogs, which yields the processor after scanning a
 // registry shard with at least this many clients. It does not yield after smaller shards, because
 // yielding wakes other threads, which an idle node should avoid.
@@ -395,8 +370,9 @@ type ClientDetail struct {
 	Quota         quota.ClientState
 	WaitingBytes  int // memory used by queued messages
 	// Window is the maximum number of in-flight messages, and MaxWaiting the maximum number of
-	// queued messages. Unacknowledged is a time in milliseconds on the node's clock; the client has
-	// not acknowledged any message since then. It is 0 if no message is in flight.
+	// queued messages, or -1 for none. Unacknowledged is a time in milliseconds on the node's
+	// clock; the client has not acknowledged any message since then. It is 0 if no message is in
+	// flight.
 	Window, MaxWaiting int
 	Unacknowledged     int64
 }
@@ -430,7 +406,10 @@ func (dir *Directory) Client(id string, limit int) *ClientDetail {
 	d.Quota = dir.b.o.Quotas.StateOf(cmp.Or(c.identity(), &ClientIdentity{ClientID: id, Listener: info.Listener}), dir.b.awake())
 	_, d.WaitingBytes = c.sess.Backlog()
 	d.Window, d.MaxWaiting, d.Unacknowledged = c.sess.Window(), c.sess.Limits().MaxQueued, c.sess.UnacknowledgedSince()
-	all := c.sess.Snapshot()
+	if maxWaiting, _ := c.sess.QueueLimits(); maxWaiting == session.Unlimited {
+		d.MaxWaiting = -1
+	}
+	all := c.sess.SnapshotFront(limit)
 	d.Will = all.Will
 	for _, s := range all.Subscriptions[:min(limit, len(all.Subscriptions))] {
 		d.Subscriptions = append(d.Subscriptions, SubscriptionInfo{id, s.Filter, s.SubOptions})

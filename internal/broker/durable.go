@@ -18,6 +18,7 @@ import (
 //	durable_lifecycle.go  creating, updating and ending durable sessions
 //	durable_header.go     storing the session header
 //	durable_paging.go     reading queued messages back from disk
+//	durable_long.go       loading and deleting long queues
 //	publish_ack.go        acknowledgements that wait for the disk or for queues
 //	outbox.go             exactly-once routing of QoS 2 messages through the outbox
 //	shards_restore.go    restoring sessions
@@ -101,6 +102,8 @@ type pendingChanges struct {
 	first   [1]afterCommitAction // the initial storage of actions
 	refused uint64               // last generation that the store rejected, for the error in reason
 	reason  error
+	// isAbandoned is set if the session is about to end because the disk is short.
+	isAbandoned bool
 }
 
 // ensurePending returns d.pending, and allocates it if necessary.
@@ -115,7 +118,7 @@ func (d *durableSession) ensurePending() *pendingChanges {
 // releasePending frees d.pending unless it is still needed.
 func (d *durableSession) releasePending() {
 	p := d.pending
-	if p != nil && len(p.actions) == 0 && (p.reason == nil || p.refused < d.gen) {
+	if p != nil && len(p.actions) == 0 && !p.isAbandoned && (p.reason == nil || p.refused < d.gen) {
 		d.pending = nil
 	}
 }

@@ -77,9 +77,9 @@ func (c *Client) pendingMessageNumbers() []uint64 {
 // deferredSessionCleanup holds the deletion of a session that has ended, which waits until its will
 // is stored. For a session that continues, it only identifies the session.
 type deferredSessionCleanup struct {
-	d       *durableSession
-	numbers []uint64 // messages to delete if the session ends
-	ends    bool
+	d     *durableSession
+	ended *endedSession // set if the session ends
+	ends  bool
 }
 
 // beginCleanup records that the session goes offline or ends. It returns
@@ -95,7 +95,7 @@ func (c *Client) beginCleanup(w *Worker, ends bool) *deferredSessionCleanup {
 	}
 	departure := &deferredSessionCleanup{d: d, ends: ends}
 	if ends {
-		departure.numbers = c.pendingMessageNumbers()
+		departure.ended = d.takeForDeletion()
 		d.ending = true
 	}
 	c.markHeader(w) // store that the session is offline or has no will any more
@@ -106,7 +106,7 @@ func (c *Client) beginCleanup(w *Worker, ends bool) *deferredSessionCleanup {
 func (c *deferredSessionCleanup) store() {
 	d := c.d
 	if c.ends {
-		d.shard.DeleteSession(sessionstore.CommitWaiters{}, d.sid, c.numbers)
+		d.b.deleteSession(c.ended)
 		d.c.mu.Lock()
 		d.deleted = true
 		d.c.mu.Unlock()

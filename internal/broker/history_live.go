@@ -146,8 +146,8 @@ func (c *Client) limitDeferred(w *Worker, r *historyRewind) {
 		return
 	}
 	n, bytes := c.sess.Backlog()
-	l := c.sess.Limits()
-	if n <= l.MaxQueued && (l.MaxQueuedBytes == 0 || bytes <= l.MaxQueuedBytes) || bytes+n*replay.Overhead < w.b.history.held.Limit() {
+	maxMessages, maxBytes := c.sess.QueueLimits()
+	if n <= maxMessages && bytes <= maxBytes || bytes+n*replay.Overhead < w.b.history.held.Limit() {
 		return
 	}
 	for _, r := range slices.Clone(c.readRare().rewinding) {

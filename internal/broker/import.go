@@ -116,10 +116,11 @@ func (im *Importer) CheckImportedSession(n *session.Snapshot) error {
 	for i := range n.Waiting {
 		size += n.Waiting[i].Message.Size()
 	}
+	maxMessages, maxBytes := l.QueueLimits(b.sessions != nil)
 	switch { // beyond these limits, the next message would evict imported ones
-	case len(n.Waiting) > l.MaxQueued:
+	case len(n.Waiting) > maxMessages:
 		return fmt.Errorf("it has %d queued messages; raise limits.max_queued_messages or the client's quota, which is %d", len(n.Waiting), l.MaxQueued)
-	case l.MaxQueuedBytes > 0 && size > l.MaxQueuedBytes:
+	case size > maxBytes:
 		return fmt.Errorf("it has %d bytes of queued messages; raise limits.max_queued_bytes or the client's quota, which is %d", size, l.MaxQueuedBytes)
 	case l.MaxSessionExpiry == 0:
 		return errors.New("persistent sessions are disabled; raise limits.max_session_expiry")

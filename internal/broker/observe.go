@@ -209,7 +209,7 @@ func (b *Broker) logDrop(d *observedDrop) {
 func (d *observedDrop) explain() string {
 	if c := d.client; c != nil && d.Reason == drop.SessionQueueFull {
 		inflight, waiting := c.sess.Outgoing()
-		limit := c.sess.Limits().MaxQueued
+		limit, _ := c.sess.QueueLimits()
 		text := fmt.Sprintf("%d messages are queued, which is the limit (max_queued_messages)", limit)
 		if waiting+1 < limit { // the +1 allows for a message that was just evicted from the queue
 			text = fmt.Sprintf("%d messages are queued, and their size has reached the limit (max_queued_bytes)", waiting)

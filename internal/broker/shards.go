@@ -94,6 +94,7 @@ func (sh *Shards) UseShards(ctx context.Context, sessionShards, retainedShards *
 // open. Calls to Open and Close must not run concurrently.
 func (sh *Shards) Open(ctx context.Context, numbers []int, onOpen func()) ([]*sessionstore.Shard, error) {
 	b := sh.b
+	b.followFeatureLevel() // the previous owner may have let the queues grow
 	r := sh.newRestorer()
 	for _, i := range numbers {
 		sh.unloader.finish(b, i)

@@ -253,8 +253,10 @@ type shardRestorer struct {
 func (r *shardRestorer) Session(sid uint64, n *session.Snapshot) error {
 	stored := slices.Clone(n.Subscriptions)
 	// A session that has neither an expiry interval nor a will ended when its connection closed.
-	if n.Expiry == 0 && n.Will == nil || !r.restore(sid, n) {
-		r.shard.DeleteSession(sessionstore.CommitWaiters{}, sid, undeliveredNumbers(n))
+	if n.Expiry == 0 && n.Will == nil {
+		r.b.deleteSession(&endedSession{shard: r.shard, sid: sid, clientID: n.ClientID, numbers: undeliveredNumbers(n), packed: n.Packed, unloaded: n.Unloaded})
+	} else {
+		r.restore(sid, n)
 	}
 	for _, s := range stored {
 		if r.b.peers != nil && r.shard.Shared() && sessionstore.IsIndexed(s.Filter) {
@@ -283,7 +285,7 @@ func (r *shardRestorer) displace(c *Client, sid uint64, n *session.Snapshot) boo
 	case removed && c.activeConn != nil:
 		c.activeConn.do(c.activeConn.closeForIDConflict)
 	case removed && isStored(c): // the older session ended, but its deletion was not stored
-		r.shard.DeleteSession(sessionstore.CommitWaiters{}, c.durable.sid, c.pendingMessageNumbers())
+		r.b.deleteSession(c.durable.takeForDeletion())
 		if left := r.b.leave(nil, c, SessionMoved); len(left.moved) > 0 {
 			r.b.loops[0].Do(func(t *netpoll.Turn) { r.b.worker(t).processLeftovers(c, left) })
 		}
@@ -310,10 +312,16 @@ func (r *shardRestorer) newClient(sid uint64, n *session.Snapshot) *Client {
 	r.resolveReferences(c, n)
 	n.Shift(-b.clock.Lag())
 	c.sess = session.New(b.Access.limitsOf(c.identity(), n.ClientID), n.ClientID)
+	last := max(n.Packed.HighestNumber(), n.Unloaded.Last)
+	r.messages.Add(int64(n.Packed.Len()))
 	c.restoreSession(r.offlineSince(), n)
+	if c.sess.Limits().IsExpiryAuto && !n.IsExpiryExact {
+		c.sess.LiftBaseExpiry()
+	}
 	c.sess.ExtendExpiry(c.sess.Limits())
 	b.Access.restoreRights(c, n)
 	d := c.makeDurable(b, shard, sid, &memory.state)
+	d.last = last
 	for _, list := range [][]session.SnapshotMessage{n.Inflight, n.Waiting} {
 		r.messages.Add(int64(len(list)))
 		for i := range list {
@@ -333,8 +341,8 @@ func (r *shardRestorer) newClient(sid uint64, n *session.Snapshot) *Client {
 	return c
 }
 
-// restore registers a stored session. It returns false if a newer session has replaced it.
-func (r *shardRestorer) restore(sid uint64, n *session.Snapshot) bool {
+// restore registers a stored session, or deletes it if a newer session has replaced it.
+func (r *shardRestorer) restore(sid uint64, n *session.Snapshot) {
 	c := r.newClient(sid, n)
 	b, d := r.b, c.durable
 	register := func() *Client {
@@ -343,8 +351,9 @@ func (r *shardRestorer) restore(sid uint64, n *session.Snapshot) bool {
 	}
 	for other, existed := b.clients.findOrCreate(n.ClientID, register); existed; other, existed = b.clients.findOrCreate(n.ClientID, register) {
 		if !r.displace(other, sid, n) {
+			b.deleteSession(d.takeForDeletion())
 			c.sess.End()
-			return false
+			return
 		}
 	}
 	if r.byNumber != nil {
@@ -360,10 +369,12 @@ func (r *shardRestorer) restore(sid uint64, n *session.Snapshot) bool {
 		c.markHeader(nil)
 	}
 	c.mu.Unlock()
+	if !n.Unloaded.IsEmpty() {
+		go d.loadQueue(n.Unloaded) // exits when the queue is loaded or the session leaves
+	}
 	r.startTimer(restoredClient{c, grace})
 	r.sessions.Add(1)
 	r.subscriptions.Add(int64(len(n.Subscriptions)))
-	return true
 }
 
 // offlineSince returns the awake time from which a session that was connected counts as offline.

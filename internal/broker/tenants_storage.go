@@ -11,12 +11,12 @@ import (
 	"sync/atomic"
 
 	"github.com/millrace-mq/millrace/internal/access/quota"
+	"github.com/millrace-mq/millrace/internal/protocol/drop"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/protocol/retained"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 	"github.com/millrace-mq/millrace/internal/store/partition"
-	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/topic"
 )
@@ -373,25 +373,13 @@ func (ts *Tenants) TrimQueues(local map[tenant.ID]SessionUsage) {
 		return
 	}
 	for t, queues := range ts.listQueues(func(t tenant.ID) bool { return allowed[t] > 0 }) {
-		slices.SortFunc(queues, func(x, y sessionQueue) int { return cmp.Compare(x.bytes, y.bytes) })
-		left := allowed[t]
+		sizes := make([]int64, len(queues))
 		for i, q := range queues {
-			share := left / int64(len(queues)-i)
-			left -= min(q.bytes, share)
-			if q.bytes > share {
-				ts.trim(q.c, q.bytes-share)
-			}
+			sizes[i] = q.bytes
+		}
+		level := findLevel(sizes, allowed[t])
+		for _, q := range queues {
+			ts.b.trimQueue(q.c, int(q.bytes-level), session.DropOldest, drop.SessionQueueFull)
 		}
 	}
-}
-
-func (ts *Tenants) trim(c *Client, bytes int64) {
-	ts.b.poller.Turn(func(t *netpoll.Turn) {
-		c.mu.Lock()
-		defer c.mu.Unlock()
-		if !c.hasFlag(dead) {
-			c.sess.Trim(int(bytes))
-			ts.b.worker(t).MarkDirty()
-		}
-	})
 }

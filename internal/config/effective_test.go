@@ -8,7 +8,7 @@ import (
 func TestSettingsAreMarkedAsChanged(t *testing.T) {
 	var flags []Flag
 	for key, value := range map[string]string{
-		"limits.max_inflight": "7", "limits.max_queued_messages": "1000", "admin.token": "0123456789abcdef0123",
+		"limits.max_inflight": "7", "limits.max_queued_messages": "auto", "admin.token": "0123456789abcdef0123",
 		"listeners.web.type": "ws", "queues.declared.jobs.partitions": "3",
 	} {
 		flags = append(flags, Flag{Name: key, Key: key, Value: value})

@@ -79,8 +79,9 @@ type Limits struct {
 	GroupAckTimeout time.Duration `yaml:"group_ack_timeout" min:"0" max:"168h" reload:"yes"`
 
 	// Maximum number of QoS 1 and 2 messages queued for one offline or slow client. See
-	// queue_overflow. 0: no messages are queued.
-	MaxQueuedMessages int `yaml:"max_queued_messages" min:"0" max:"100000000" reload:"yes" label:"Queued messages per client" help:"QoS 1 and 2 messages that are stored for an offline or slow client." example:"50000"`
+	// queue_overflow. auto: persistent sessions grow while the disk has room, and sessions that are
+	// not stored on disk queue 1,000 messages. 0: no messages are queued.
+	MaxQueuedMessages int `yaml:"max_queued_messages" min:"0" max:"100000000" auto:"yes" reload:"yes" label:"Queued messages per client" help:"QoS 1 and 2 messages that are stored for an offline or slow client." example:"50000"`
 
 	// Number of messages by which a client's queue may exceed max_queued_messages during a burst of
 	// up to one minute, while the client is connected and keeps acknowledging. max_queued_bytes
@@ -89,8 +90,10 @@ type Limits struct {
 
 	// Maximum size of the messages queued for one client, counting topics, properties and payloads.
 	// See queue_overflow. The same limit applies separately to unacknowledged messages in flight,
-	// but one message may always be in flight. 0: no limit.
-	MaxQueuedBytes Size `yaml:"max_queued_bytes" min:"0" max:"1TiB" reload:"yes" label:"Queue size per client" help:"Total size of the messages that are stored for one client." example:"256MiB"`
+	// but one message may always be in flight. auto: persistent sessions grow while the disk has
+	// room, and 16MiB applies to sessions that are not stored on disk and to messages in flight.
+	// 0: no limit.
+	MaxQueuedBytes Size `yaml:"max_queued_bytes" min:"0" max:"1TiB" auto:"yes" reload:"yes" label:"Queue size per client" help:"Total size of the messages that are stored for one client." example:"256MiB"`
 
 	// Message to drop when a client's queue is full: the oldest queued message (drop_oldest) or the
 	// new message (drop_newest). Drops are counted in the metrics.
@@ -154,8 +157,10 @@ type Limits struct {
 	MaxFilterForms int `yaml:"max_filter_forms" min:"0" max:"100000000" reload:"yes"`
 
 	// Maximum time that the session of an offline client is kept. A longer Session Expiry Interval
-	// is reduced to this value, which MQTT 5.0 clients receive in the CONNACK. 0: no limit.
-	MaxSessionExpiry time.Duration `yaml:"max_session_expiry" min:"0" max:"1193046h" reload:"yes" label:"Maximum session expiry" help:"How long the session of an offline client is kept. 0 means no limit." example:"30d"`
+	// is reduced to this value, which MQTT 5.0 clients receive in the CONNACK. auto: a session
+	// lasts as long as its client has asked, but on a nearly full disk, sessions that have been
+	// offline for a week are deleted, oldest first. 0: no limit.
+	MaxSessionExpiry time.Duration `yaml:"max_session_expiry" min:"0" max:"1193046h" auto:"yes" reload:"yes" label:"Maximum session expiry" help:"How long the session of an offline client is kept. With auto, as long as the client has asked." example:"30d"`
 
 	// Session expiry for MQTT 3.1.1 clients that connect with clean session off. These clients
 	// cannot request an expiry interval. The value is limited by max_session_expiry. 0:

@@ -45,7 +45,7 @@ func (c GapCause) Explain() string {
 		NodeLost:    "a node failed before it stored its latest messages, or is not responding",
 		Unreadable:  "the history cannot be read",
 		Skewed:      "the nodes' clocks differ by more than 30 seconds",
-		Interrupted: "the replay was stopped early to avoid losing live messages; subscribe again from the start of the gap, or raise limits.max_queued_messages and limits.max_queued_bytes",
+		Interrupted: "the replay was stopped early to avoid losing live messages; subscribe again from the start of the gap, and use a persistent session without queue limits",
 	}[c]
 }
 

@@ -245,7 +245,7 @@ func (n *Node) checkSettingsChange(settings config.Document) (check admin.Config
 	if err = cmp.Or(err, checkChange(current, settings, next)); err != nil {
 		return check, err
 	}
-	limits, store := brokerLimits(next), n.broker.Retained.Store()
+	limits, store := n.broker.LimitsInEffect(new(brokerLimits(next))), n.broker.Retained.Store()
 	if limit := limits.Retained.MaxMessages; limit > 0 && int64(store.Len()) > limit && slices.Contains(c.taken, "limits.max_retained_messages") {
 		return check, fmt.Errorf("limits.max_retained_messages: %d messages are already retained; clear some first, or raise the value", store.Len())
 	}

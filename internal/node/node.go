@@ -290,6 +290,7 @@ func (n *Node) start(ctx context.Context, cfg *config.Config, o *options) (err e
 	}
 	if err == nil {
 		n.broker.UseFeatureLevel(n.store.Replicas.Level)
+		n.broker.Share.UseRoom(func(shard int) broker.SessionRoom { return broker.SessionRoom(n.store.Replicas.SessionRoom(shard)) })
 		err = n.openLedger()
 	}
 	var previousRoutes []byte

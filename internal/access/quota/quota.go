@@ -119,9 +119,11 @@ func (q *Quota) Limits(all *session.Limits) *session.Limits {
 		d.MaxSubscriptions = cmp.Or(q.Session.MaxSubscriptions, d.MaxSubscriptions)
 		d.MaxInflight = cmp.Or(uint16(q.Session.MaxInflight), d.MaxInflight)
 		if q.Session.MaxQueued != 0 {
-			d.MaxQueued, d.MaxBurst = q.Session.MaxQueued, 0
+			d.MaxQueued, d.MaxBurst, d.IsMaxQueuedAuto = q.Session.MaxQueued, 0, false
 		}
-		d.MaxQueuedBytes = cmp.Or(q.Session.MaxQueuedBytes, d.MaxQueuedBytes)
+		if q.Session.MaxQueuedBytes != 0 {
+			d.MaxQueuedBytes, d.IsMaxQueuedBytesAuto = q.Session.MaxQueuedBytes, false
+		}
 		q.derived.Store(d)
 	}
 	return &d.Limits

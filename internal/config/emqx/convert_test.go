@@ -87,7 +87,7 @@ func TestConf(t *testing.T) {
 		"without login":  l["internal"].Address == "127.0.0.1:11883" && l["internal"].Login == "off",
 		"certificates":   l["mqtts"].TLS.Cert == dir+"/certs/cert.pem" && l["mqtts"].TLS.ClientCA == "/etc/ca.pem" && l["mqtts"].TLS.ClientAuth == "require" && l["mqtts"].TLS.MinVersion == "1.3",
 		"websocket":      l["browser"].Type == "ws" && l["browser"].Path == "/ws",
-		"limits":         c.Limits.MaxPacketSize == 10*config.MiB && c.Limits.MaxInflight == 64 && c.Limits.MaxQueuedMessages == 1e8 && c.Limits.MQTT3SessionExpiry.Hours() == 24 && c.Limits.MaxSessionExpiry == 0 && c.Limits.MaxRetainedMessages == 5000,
+		"limits":         c.Limits.MaxPacketSize == 10*config.MiB && c.Limits.MaxInflight == 64 && c.Limits.MaxQueuedMessages == 1e8 && c.Limits.MQTT3SessionExpiry.Hours() == 24 && c.Limits.MaxSessionExpiry == config.Auto && c.Limits.MaxRetainedMessages == 5000,
 		"shared":         c.MQTT.SharedStrategy == "round_robin",
 		"logins":         c.Access.Anonymous == "false" && c.Access.JWT.Secret == "",
 		"login service":  c.Access.HTTP.URL == "http://auth:80/mqtt" && slices.Equal(c.Access.HTTP.Fields, []string{"user=${username}", "pass=${password}"}) && c.Access.HTTP.Authorization == `Bearer "x" `,

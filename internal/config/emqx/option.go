@@ -36,10 +36,6 @@ var directOptions = []struct {
 
 // translateDirectOptions translates the options that do not depend on other options.
 func (c *converter) translateDirectOptions() {
-	// Remove the limit on session expiry, because EMQX grants any interval that an MQTT 5.0 client
-	// requests.
-	c.Set(nil, "limits.max_session_expiry", "0")
-	c.Set(nil, "limits.max_queued_bytes", "0") // EMQX limits only the number of messages
 	for _, p := range directOptions {
 		o := c.find(p.path)
 		if o == nil {

@@ -85,7 +85,7 @@ topic # both
 			t.Errorf("%s:\n%s", what, r.YAML())
 		}
 	}
-	if host, _ := os.Hostname(); !strings.Contains(r.YAML(), `"`+host+`.up"`) || !strings.Contains(r.YAML(), "max_queued_bytes: 0") {
+	if host, _ := os.Hostname(); !strings.Contains(r.YAML(), `"`+host+`.up"`) || strings.Contains(r.YAML(), "max_queued_bytes") {
 		t.Errorf("Mosquitto's defaults are missing in\n%s", r.YAML())
 	}
 	notes := strings.Join(r.Notes, "\n")

@@ -234,7 +234,7 @@ func (c *converter) translateGlobal() {
 	} {
 		o := c.global.find(n.name)
 		switch value := o.TakeInt(0); {
-		case o == nil && n.name != "max_queued_bytes": // Mosquitto has no such limit by default
+		case o == nil:
 		case value > 0:
 			c.Set(o, n.key, strconv.Itoa(value)+n.unit)
 		default:
@@ -292,7 +292,10 @@ func (c *converter) translatePacketSize() {
 // translateExpiration converts a period such as 14d, 3w, 2m or 1y.
 func (c *converter) translateExpiration() {
 	o := c.global.find("persistent_client_expiration")
-	value := o.Take("0s") // by default, Mosquitto keeps sessions forever
+	if o == nil { // by default, both brokers keep a session as long as its client asks
+		return
+	}
+	value := o.Take("0s")
 	seconds := map[byte]int64{'s': 1, 'h': 3600, 'd': 86400, 'w': 7 * 86400, 'm': 30 * 86400, 'y': 365 * 86400}[value[len(value)-1]]
 	n, err := strconv.ParseInt(value[:len(value)-1], 10, 32)
 	if err != nil || seconds == 0 {

@@ -61,7 +61,7 @@ type ClientDetail struct {
 	Client
 	WaitingBytes        int             `json:"waiting_bytes" doc:"Memory used by the queued messages, in bytes."`
 	MaxInFlight         int             `json:"max_in_flight" doc:"Maximum number of unacknowledged messages. It is the lower of the client's Receive Maximum and limits.max_inflight."`
-	MaxWaiting          int             `json:"max_waiting" doc:"Maximum number of queued messages, as set by limits.max_queued_messages or by the client's quota."`
+	MaxWaiting          int             `json:"max_waiting" doc:"Maximum number of queued messages, or -1 if the queue grows while the disk has room. Set by limits.max_queued_messages or by the client's quota."`
 	UnacknowledgedSince string          `json:"silent,omitempty" format:"date-time" doc:"Time since which the client has had messages in flight without acknowledging any of them."`
 	Quotas              []string        `json:"quotas,omitempty" doc:"Names of the quotas that apply to the client: its own, and those of its tenant."`
 	Throttled           string          `json:"throttled,omitempty" example:"quotas.sensors.client.message_rate" doc:"The rate limit that currently slows down the client's publishes. Omitted if there is none."`

@@ -1,7 +1,6 @@
 package monitor
 
 import (
-	"maps"
 	"slices"
 	"time"
 
@@ -77,7 +76,5 @@ func (a *alarms) checkBacklogs(p *Sources) {
 			add("queue_grows", q.Name, "%s", describeGrowth(s.Depth, a.depths[q.Name]))
 		}
 	}
-	for _, id := range slices.Sorted(maps.Keys(a.filling)) {
-		a.add("client_backlog", "warning", id, "the session's queue is at %.0f%% of its limit, at which messages are dropped; connect the client, or raise limits.max_queued_messages or max_queued_bytes", 100*a.filling[id])
-	}
+	a.checkSessions(p.Broker.Share.Status())
 }

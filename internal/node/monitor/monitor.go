@@ -151,11 +151,9 @@ func (m *Monitor) readCounters() [numCounters]uint64 {
 // previous point.
 func (m *Monitor) measure(probes []time.Duration) {
 	backlogs := m.sources.Broker.Directory.Backlogs(slowMinBacklog, maxSlowClients)
-	filling := m.sources.Broker.Directory.FindFillingSessions(backlogWarningRatio, maxClientsPerCode)
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.mu.alarms.trackBacklogs(backlogs)
-	m.mu.alarms.filling = filling
 	now, totals := m.clock.Now(), m.readCounters()
 	if now <= m.mu.measured {
 		return

@@ -30,6 +30,8 @@ const (
 	Undeliverable
 	QueueFiltered
 	SessionPurged
+	SessionShareFull
+	SessionAbandoned
 
 	// Reasons is the number of reasons.
 	Reasons
@@ -89,6 +91,10 @@ var reasons = [Reasons]struct {
 		"A message in a work queue did not match the filter of any consumer group."},
 	SessionPurged: {"session_purged", "session purged", true,
 		"An operator purged the subscriber's session before the message was delivered."},
+	SessionShareFull: {"session_share_full", "sessions at their share", false,
+		"The persistent sessions together had reached their share of the disk or their memory budget, and this session had the longest queue of the heaviest user."},
+	SessionAbandoned: {"session_abandoned", "session abandoned", false,
+		"The disk was nearly full, and the session was deleted because its client had been offline for more than a week."},
 }
 
 // Label returns the value of the reason label of millrace_messages_dropped_total.

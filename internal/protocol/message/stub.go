@@ -55,12 +55,17 @@ func (m *Message) IsStubFor(other *Message) bool {
 // zero.
 func (r *Residue) Expires(stub *Message) int64 { return stub.Expires + int64(r.expiresAfter) }
 
+// Stamp is like Expires for Message.Stamp.
+func (r *Residue) Stamp(stub *Message) NodeTimestamp {
+	return StampOf(stub.Stamp.Node(), stub.Stamp.Time()+int64(r.publishedAfter))
+}
+
 // Describe returns the message without its properties and payload, for reports. It need not be
 // released.
 func (r Residue) Describe(stub *Message) *Message {
 	m := &Message{
 		Topic: stub.Topic, Expires: r.Expires(stub), Sender: stub.Sender, Author: stub.Author, QoS: stub.QoS, Retain: stub.Retain,
-		Stamp: StampOf(stub.Stamp.Node(), stub.Stamp.Time()+int64(r.publishedAfter)), class: noClass, residue: &r,
+		Stamp: r.Stamp(stub), class: noClass, residue: &r,
 	}
 	m.refs.Store(1)
 	return m

@@ -23,11 +23,11 @@ func (s *Session) chooseQueueLimit(now int64, queued int) int {
 	if queued < l.MaxQueued || l.MaxBurst == 0 {
 		return l.MaxQueued
 	}
-	if since := s.UnacknowledgedSince(); s.hasConnection(now) && (since == 0 || now-since < maxBurstSilence) {
+	if s.mayBurst(now) {
 		if q.burstUntil == 0 {
 			q.burstUntil = now + maxBurstTime
 		}
-		if now < q.burstUntil && (q.n < len(q.ring) || l.reserveBurstMemory(2*q.n*entryBytes)) {
+		if now < q.burstUntil && (q.n < len(q.ring) || q.paged.n > 0 || l.reserveBurstMemory(2*q.n*entryBytes)) {
 			return l.MaxQueued + l.MaxBurst
 		}
 	}
@@ -35,6 +35,12 @@ func (s *Session) chooseQueueLimit(now int64, queued int) int {
 	// one for each new message. The queue then shrinks gradually, so a brief disconnect does not
 	// drop all messages of the burst.
 	return max(l.MaxQueued, queued-1)
+}
+
+// mayBurst reports whether the client is connected and keeps acknowledging.
+func (s *Session) mayBurst(now int64) bool {
+	since := s.UnacknowledgedSince()
+	return s.hasConnection(now) && (since == 0 || now-since < maxBurstSilence)
 }
 
 // ExpectReattach records that the client's connection may still be open, although the session is

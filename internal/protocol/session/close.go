@@ -167,6 +167,21 @@ func (s *Session) ExtendExpiry(l *Limits) {
 	if s.version == mqtt.V5 || !s.Persistent() || expiry <= s.rare.expiry {
 		return
 	}
+	s.raiseExpiry(expiry)
+}
+
+// LiftBaseExpiry lets a session with the expiry interval BaseExpiry last for ever, and reports
+// whether it has changed the session. An MQTT 5.0 client may have asked for any longer interval,
+// and that was not stored. For other clients, see ExtendExpiry.
+func (s *Session) LiftBaseExpiry() bool {
+	isCapped := s.version == mqtt.V5 && s.readRare().expiry == BaseExpiry
+	if isCapped {
+		s.raiseExpiry(Never)
+	}
+	return isCapped
+}
+
+func (s *Session) raiseExpiry(expiry uint32) {
 	if r := s.rare; s.state == offline && expiry == Never {
 		r.endsAt = noDeadline
 	} else if s.state == offline {

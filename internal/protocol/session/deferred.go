@@ -30,11 +30,10 @@ func (s *Session) Resume() {
 	if !s.Deferring() {
 		return
 	}
-	q := &s.out.queue
-	for i := range q.n {
-		q.at(i).deferred = false
-	}
-	q.deferred = 0
+	s.out.queue.filter(func(seg *segment) bool { return seg.deferred > 0 }, func(e *outboundMessage) bool {
+		e.deferred = false
+		return true
+	})
 }
 
 // Deferring reports whether the queue holds a deferred message.
@@ -77,12 +76,10 @@ func (s *Session) RestoreDeferred(deferred func(m *message.Message, retain bool)
 		return
 	}
 	q, l := &s.out.queue, s.limits
-	for i := range q.n {
-		if e := q.at(i); !e.deferred && deferred(e.m, e.retain) {
-			e.deferred = true
-			q.deferred++
-		}
-	}
+	q.filter(anySegment, func(e *outboundMessage) bool {
+		e.deferred = e.deferred || deferred(e.m, e.retain)
+		return true
+	})
 	// Raise the limits by at least the size of one in-flight window. If these messages had not been
 	// deferred, a full window of them would be in flight, and in-flight messages do not count
 	// against the queue limits.
@@ -92,4 +89,4 @@ func (s *Session) RestoreDeferred(deferred func(m *message.Message, retain bool)
 
 // blocked reports whether the oldest queued message is deferred, so that nothing can be sent before
 // Session.Resume.
-func (q *queue) blocked() bool { return q.deferred > 0 && q.at(0).deferred }
+func (q *queue) blocked() bool { return q.deferred > 0 && q.reachable() > 0 && q.at(0).deferred }

@@ -349,11 +349,13 @@ func (s *Session) CountExcess(l *Limits) int {
 	}
 	q, excess := &s.out.queue, 0
 	n, bytes := q.n-q.stored.n, q.bytes-q.stored.bytes
-	if l.MaxQueued < s.limits.MaxQueued {
-		excess = max(0, n-l.MaxQueued)
+	oldMessages, oldBytes := s.QueueLimits()
+	maxMessages, maxBytes := l.QueueLimits(s.isDurable())
+	if maxMessages < oldMessages {
+		excess = max(0, n-maxMessages)
 	}
-	if isLower := l.MaxQueuedBytes > 0 && (s.limits.MaxQueuedBytes == 0 || l.MaxQueuedBytes < s.limits.MaxQueuedBytes); isLower && bytes > l.MaxQueuedBytes {
-		excess = max(excess, n-n*l.MaxQueuedBytes/bytes) // assumes equal sizes
+	if maxBytes < oldBytes && bytes > maxBytes {
+		excess = max(excess, n-int(float64(n)*float64(maxBytes)/float64(bytes))) // assumes equal sizes
 	}
 	return excess
 }
@@ -361,8 +363,8 @@ func (s *Session) CountExcess(l *Limits) int {
 // makeRoom makes space in the queue for a message of size bytes, and returns false if it cannot. It
 // drops expired messages first and then applies the overflow policy.
 func (s *Session) makeRoom(now int64, size int, d *Delivery) bool {
-	l := s.limits
-	if l.MaxQueued <= 0 || l.MaxQueuedBytes > 0 && size > l.MaxQueuedBytes {
+	limit, maxBytes := s.QueueLimits()
+	if limit <= 0 || size > maxBytes {
 		return false
 	}
 	if s.out == nil {
@@ -370,18 +372,24 @@ func (s *Session) makeRoom(now int64, size int, d *Delivery) bool {
 	}
 	q := &s.out.queue
 	q.extra.n, q.extra.bytes = min(q.extra.n, q.n), min(q.extra.bytes, q.bytes)
-	limit := s.chooseQueueLimit(now, q.n-q.stored.n-q.extra.n)
+	if limit != Unlimited {
+		limit = s.chooseQueueLimit(now, q.n-q.stored.n-q.extra.n)
+	}
 	full := func() bool {
-		return q.n-q.stored.n-q.extra.n >= limit || l.MaxQueuedBytes > 0 && q.bytes-q.stored.bytes-q.extra.bytes+size > l.MaxQueuedBytes
+		return q.n-q.stored.n-q.extra.n >= limit || q.bytes-q.stored.bytes-q.extra.bytes+size > maxBytes
 	}
 	if x := &q.expiry; full() && x.earliest != 0 && now >= max(x.earliest, x.scannedAt+fullScanPause) {
-		d.Expired = uint32(s.scanForExpired(now, math.MaxInt))
+		d.Expired = uint32(s.scanForExpired(now, maxExpiryStep))
 	}
-	for full() {
-		if l.Overflow == DropNewest {
+	// A queue that is far above a lowered limit shrinks in steps.
+	for full() && d.Evicted < LongQueue {
+		if s.limits.Overflow == DropNewest {
 			return false
 		}
-		old := q.evict()
+		old, ok := q.evict()
+		if !ok {
+			break
+		}
 		s.reportDrop(&old, 0, drop.SessionQueueFull)
 		old.m.Release()
 		d.Evicted++

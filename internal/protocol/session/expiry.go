@@ -1,6 +1,7 @@
 package session
 
 import (
+	"cmp"
 	"math/bits"
 
 	"github.com/millrace-mq/millrace/internal/protocol/drop"
@@ -21,8 +22,9 @@ const (
 	scanPausePerMessage, maxScanPause, messagesPerScanPause = 10, 4000, 256
 	// fullScanPause is the pause between two scans of a full queue that receives messages.
 	fullScanPause = 1000
-	// minExpiryStep is the number of messages that DropExpired may drop from a queue of any length.
-	minExpiryStep = 4096
+	// DropExpired may drop minExpiryStep messages from a queue of any length, and no scan drops
+	// more than maxExpiryStep.
+	minExpiryStep, maxExpiryStep = 4096, 65536
 	// maxExpiryTimer limits how far ahead a timer is set, and so the number of distinct times.
 	maxExpiryTimer = 3_600_000
 )
@@ -54,10 +56,19 @@ func (x *queueExpiry) track(e *outboundMessage) {
 	x.latest = max(x.latest, at)
 }
 
+// merge adds the messages that other describes at the back of the queue.
+func (x *queueExpiry) merge(other *queueExpiry) {
+	if other.earliest != 0 {
+		x.isUnordered = x.isUnordered || other.isUnordered || other.earliest < x.latest-expiryDisorder
+		x.earliest = min(cmp.Or(x.earliest, noDeadline), other.earliest)
+	}
+	x.latest = max(x.latest, other.latest)
+}
+
 // nextExpiryCheck returns the time from which DropExpired has work, or 0 for never.
 func (q *queue) nextExpiryCheck() int64 {
 	switch x := &q.expiry; {
-	case q.n == 0 || x.earliest == 0:
+	case q.reachable() == 0 || x.earliest == 0:
 		return 0
 	case x.isUnordered:
 		return max(x.earliest, x.scannedAt+int64(min(q.n*scanPausePerMessage, maxScanPause)+q.n/messagesPerScanPause))
@@ -105,7 +116,7 @@ func (s *Session) DropExpired(now int64) (hasMore bool) {
 	case at == 0 || now < at:
 		return false
 	case q.expiry.isUnordered:
-		limit := max(minExpiryStep, q.n/8)
+		limit := min(max(minExpiryStep, q.n/8), maxExpiryStep)
 		hasMore = s.scanForExpired(now, limit) == limit
 	default:
 		hasMore = s.dropExpiredFront(now, minExpiryStep) == minExpiryStep
@@ -117,7 +128,7 @@ func (s *Session) DropExpired(now int64) (hasMore bool) {
 // dropExpiredFront drops up to limit expired messages from the front of the queue, and returns
 // their number.
 func (s *Session) dropExpiredFront(now int64, limit int) (n int) {
-	for q := &s.out.queue; n < limit && q.n > 0 && q.at(0).isExpired(now); n++ {
+	for q := &s.out.queue; n < limit && q.reachable() > 0 && q.at(0).isExpired(now); n++ {
 		e := q.pop()
 		s.reportDrop(&e, 0, drop.Expired)
 		e.m.Release()
@@ -131,7 +142,14 @@ func (s *Session) scanForExpired(now int64, limit int) int {
 	x := &s.out.queue.expiry
 	x.reset()
 	left := limit
-	s.filterQueue(drop.Expired, func(e *outboundMessage) bool {
+	hasExpired := func(seg *segment) bool {
+		if at := seg.expiry.earliest; left > 0 && at != 0 && now >= at {
+			return true
+		}
+		x.merge(&seg.expiry)
+		return false
+	}
+	s.filterQueue(drop.Expired, hasExpired, func(e *outboundMessage) bool {
 		if left > 0 && e.isExpired(now) {
 			left--
 			return false
@@ -150,7 +168,7 @@ func (s *Session) releaseQueueMemory() {
 	switch o := s.out; {
 	case s.state == offline && o.count == 0 && o.queue.n == 0:
 		s.out = nil
-	case len(o.queue.ring) > maxIdleQueueSlots && o.queue.n <= len(o.queue.ring)/4:
-		o.queue.resizeRing(2 << bits.Len(uint(o.queue.n)))
+	case len(o.queue.ring) > maxIdleQueueSlots && o.queue.inRing <= len(o.queue.ring)/4:
+		o.queue.resizeRing(2 << bits.Len(uint(o.queue.inRing)))
 	}
 }

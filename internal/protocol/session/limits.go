@@ -1,6 +1,8 @@
 package session
 
 import (
+	"cmp"
+	"math"
 	"sync/atomic"
 
 	"github.com/millrace-mq/millrace/internal/protocol/drop"
@@ -10,6 +12,17 @@ import (
 
 // Never is the session expiry interval of a session that does not expire, in seconds (3.1.2.11.2).
 const Never = 1<<32 - 1
+
+// These are the limits of a session that is not durable, if the settings are auto. Below feature
+// level 1, they apply to all sessions.
+const (
+	BaseMaxQueued      = 1000
+	BaseMaxQueuedBytes = 16 << 20
+	BaseExpiry         = 7 * 24 * 60 * 60 // in seconds; applies only below feature level 1
+)
+
+// Unlimited is the result of Limits.QueueLimits for a limit that does not apply.
+const Unlimited = math.MaxInt
 
 // OverflowPolicy selects the message to drop when a session's queue is full.
 type OverflowPolicy uint8
@@ -66,11 +79,17 @@ type Limits struct {
 	// means no limit. The same limit applies separately to in-flight messages, which may exceed it
 	// by one message.
 	MaxQueuedBytes int
+	// These two fields exempt the queue of a session with a Journal from MaxQueued and from
+	// MaxQueuedBytes. The caller limits such queues with Session.Trim.
+	IsMaxQueuedAuto, IsMaxQueuedBytesAuto bool
 	// Overflow selects the message to drop when MaxQueued or MaxQueuedBytes is reached.
 	Overflow OverflowPolicy
 
 	// MaxSessionExpiry is the longest session expiry interval granted, in seconds.
 	MaxSessionExpiry uint32
+	// IsExpiryAuto reports that MaxSessionExpiry is Never only by default, so that the caller may
+	// end an abandoned session when it needs the space.
+	IsExpiryAuto bool
 	// MQTT3SessionExpiry is the expiry interval of persistent MQTT 3.1.1 sessions, in seconds, up
 	// to MaxSessionExpiry. 0 means MaxSessionExpiry.
 	MQTT3SessionExpiry uint32
@@ -105,6 +124,34 @@ type Limits struct {
 type DropObserver interface {
 	// Dropped is called from a method of s. It may read s, but must not modify it or retain m.
 	Dropped(s *Session, m *message.Message, reason drop.Reason)
+}
+
+// QueueLimits returns the maximum number and size of a session's queued messages.
+func (l *Limits) QueueLimits(isDurable bool) (messages, bytes int) {
+	messages, bytes = l.MaxQueued, cmp.Or(l.MaxQueuedBytes, Unlimited)
+	if isDurable && l.IsMaxQueuedAuto {
+		messages = Unlimited
+	}
+	if isDurable && l.IsMaxQueuedBytesAuto {
+		bytes = Unlimited
+	}
+	return messages, bytes
+}
+
+// QueueLimits returns the result of Limits.QueueLimits for the session.
+func (s *Session) QueueLimits() (messages, bytes int) { return s.limits.QueueLimits(s.isDurable()) }
+
+// FollowsShare reports whether the caller must limit the session's queue; see
+// Limits.IsMaxQueuedAuto.
+func (s *Session) FollowsShare() bool {
+	return s.isDurable() && (s.limits.IsMaxQueuedAuto || s.limits.IsMaxQueuedBytesAuto)
+}
+
+func (s *Session) isDurable() bool { return s.readRare().journal != nil }
+
+// LiftsBaseExpiry reports whether l removes the cap of BaseExpiry that the limits old have.
+func (l *Limits) LiftsBaseExpiry(old *Limits) bool {
+	return l.IsExpiryAuto && old.MaxSessionExpiry == BaseExpiry
 }
 
 // receiveMaximum returns the effective limit on unacknowledged messages from a client.
@@ -146,4 +193,11 @@ func (l *Limits) mqtt3Expiry() uint32 {
 		return l.MaxSessionExpiry
 	}
 	return min(l.MQTT3SessionExpiry, l.MaxSessionExpiry)
+}
+
+// HasImposedExpiry reports whether the session's expiry interval is a limit, and so may be shorter
+// than its client has asked for.
+func (s *Session) HasImposedExpiry() bool {
+	expiry := s.readRare().expiry
+	return expiry != 0 && expiry != Never && (s.version != mqtt.V5 || expiry == s.limits.MaxSessionExpiry)
 }

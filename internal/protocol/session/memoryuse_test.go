@@ -4,13 +4,15 @@ import (
 	"bytes"
 	"testing"
 
+	"github.com/millrace-mq/millrace/internal/protocol/drop"
+
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 )
 
 func TestTrimDropsOldestFirst(t *testing.T) {
 	r := newRig(t)
 	r.connect(connect5(true))
-	if n := r.Trim(1000); n != 0 {
+	if n := r.Trim(1000, DropOldest, drop.SessionQueueFull); n != 0 {
 		t.Fatalf("%d messages of none were dropped", n)
 	}
 	o := &SubOptions{QoS: 1}
@@ -24,7 +26,7 @@ func TestTrimDropsOldestFirst(t *testing.T) {
 	if waiting < 900_000 || waiting > 1_000_000 || inflight < 100_000 || inflight > 110_000 {
 		t.Errorf("9 waiting messages of 100 KB take %d bytes, and one in flight %d", waiting, inflight)
 	}
-	if n := r.Trim(450_000); n != 5 || r.Queued() != 4 || r.Load() != 5 {
+	if n := r.Trim(450_000, DropOldest, drop.SessionQueueFull); n != 5 || r.Queued() != 4 || r.Load() != 5 {
 		t.Errorf("for half of the bytes %d messages were dropped, %d wait", n, r.Queued())
 	}
 	if r.out.queue.at(0).m.Payload[0] != 6 {

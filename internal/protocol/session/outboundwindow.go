@@ -265,8 +265,9 @@ func (o *outboundWindow) discard() {
 			m.Release()
 		}
 	}
-	for o.queue.n > 0 {
-		o.queue.pop().m.Release()
-	}
+	o.queue.filter(hasWholeEntry, func(e *outboundMessage) bool {
+		e.m.Release()
+		return false
+	})
 	*o = outboundWindow{}
 }

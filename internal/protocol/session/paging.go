@@ -67,7 +67,7 @@ func (e *outboundMessage) pageIn(m *message.Message) {
 func (q *queue) findStub(m *message.Message, end int) *message.Message {
 	const maxCompared = 4
 	for i := end - 1; i >= max(0, end-maxCompared); i-- {
-		if e := q.at(i); e.isPagedOut() && e.m.IsStubFor(m) {
+		if e := q.slot(i); e.isPagedOut() && e.m.IsStubFor(m) {
 			return e.m
 		}
 	}
@@ -85,9 +85,22 @@ func (s *Session) readAhead() (bytes int, isPaging bool) {
 // pageOutIfDistant pages out a message that is about to be queued, unless it will be sent soon.
 func (s *Session) pageOutIfDistant(now int64, e *outboundMessage) {
 	q := &s.out.queue
-	if ahead, isPaging := s.readAhead(); isPaging && e.canPageOut() && (q.paged.n > 0 || q.bytes >= ahead || !s.hasConnection(now)) {
-		e.pageOut(q.findStub(e.m, q.n))
+	ahead, isPaging := s.readAhead()
+	switch {
+	case !isPaging || !e.canPageOut():
+	case q.paged.n == 0 && q.n == q.inRing && q.bytes < ahead && s.hasConnection(now) && s.mayGrowRing():
+	case q.isPacking() && e.more == nil: // queue.push encodes and releases it, so it needs no stub
+		e.residue = message.Residue{Size: uint32(e.m.Size()), Checksum: e.m.Checksum()}
+	default:
+		e.pageOut(q.findStub(e.m, q.inRing))
 	}
+}
+
+// mayGrowRing reports whether there is memory for another entry in the ring of the queue. If
+// Limits.MaxQueued applies to the session, chooseQueueLimit has already decided that.
+func (s *Session) mayGrowRing() bool {
+	q, l := &s.out.queue, s.limits
+	return !l.IsMaxQueuedAuto || q.inRing < max(l.MaxQueued, len(q.ring)) || l.reserveBurstMemory(2*q.inRing*entryBytes)
 }
 
 // PageOut removes all messages from memory that the Journal has stored or is storing. It returns
@@ -105,12 +118,15 @@ func (s *Session) PageOut() (freed int) {
 		}
 	}
 	q := &o.queue
-	for i := 0; i < q.n && q.paged.n < q.n; i++ {
-		if e := q.at(i); e.canPageOut() {
+	for i := 0; i < q.inRing && q.paged.n < q.n; i++ {
+		if e := q.slot(i); e.canPageOut() {
 			q.count(e, -1)
 			freed += e.pageOut(q.findStub(e.m, i))
 			q.count(e, 1)
 		}
+	}
+	if s.state != online {
+		q.repack()
 	}
 	return freed
 }
@@ -141,8 +157,9 @@ func (s *Session) BeginPageIn() (numbers []uint64, bytes int) {
 		for id := o.resend; id != 0 && o.slots[o.resend-1].isPagedOut() && add(&o.slots[id-1].outboundMessage); {
 			id = o.slots[id-1].next
 		}
+	case q.reachable() == 0:
 	case q.at(0).isPagedOut() || q.bytes-q.paged.bytes < ahead/2:
-		for i := 0; i < q.n && add(q.at(i)); {
+		for i := 0; i < q.reachable() && add(q.at(i)); {
 			i++
 		}
 	}
@@ -174,8 +191,8 @@ func (s *Session) EndPageIn(read map[uint64]*message.Message) {
 		}
 	}
 	q, hasLost := &o.queue, false
-	for i := 0; i < q.n && left > 0; i++ {
-		e := q.at(i)
+	for i := 0; i < q.inRing && left > 0; i++ {
+		e := q.slot(i)
 		if m, isRead := read[e.number]; isRead && e.isPagedOut() {
 			if left--; m != nil {
 				q.count(e, -1)
@@ -186,7 +203,7 @@ func (s *Session) EndPageIn(read map[uint64]*message.Message) {
 		}
 	}
 	if hasLost {
-		s.filterQueue(drop.StorageError, func(e *outboundMessage) bool {
+		s.filterQueue(drop.StorageError, noSegment, func(e *outboundMessage) bool {
 			m, isRead := read[e.number]
 			return !isRead || m != nil || !e.isPagedOut()
 		})

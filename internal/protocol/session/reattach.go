@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"hash/crc32"
+	"maps"
 	"slices"
 
 	"github.com/millrace-mq/millrace/internal/protocol/message"
@@ -72,7 +73,11 @@ func (l *Limits) DigestAnnounced(v mqtt.Version) uint32 {
 	for _, n := range [...]uint16{l.ReceiveMaximum, l.TopicAliasMaximum, l.KeepAliveMax, l.KeepAliveServer, uint16(l.MaximumQoS)} {
 		b = binary.BigEndian.AppendUint16(b, n)
 	}
-	b = binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint32(b, l.MaxPacketSize), l.MaxSessionExpiry)
+	expiry := l.MaxSessionExpiry
+	if l.IsExpiryAuto { // so that the rise of the feature level keeps connections reattachable
+		expiry = BaseExpiry
+	}
+	b = binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint32(b, l.MaxPacketSize), expiry)
 	for i, available := range [...]bool{l.RetainAvailable, l.WildcardAvailable, l.SubscriptionIDAvailable, l.SharedAvailable} {
 		if available {
 			b = append(b, byte(i))
@@ -87,7 +92,10 @@ func (l *Limits) WithAnnounced(old *Limits) *Limits {
 	kept := *l
 	kept.ReceiveMaximum, kept.MaxPacketSize, kept.MaximumQoS = old.ReceiveMaximum, old.MaxPacketSize, old.MaximumQoS
 	kept.TopicAliasMaximum, kept.TopicAliasMaximumOut = old.TopicAliasMaximum, old.TopicAliasMaximumOut
-	kept.KeepAliveMax, kept.KeepAliveServer, kept.MaxSessionExpiry = old.KeepAliveMax, old.KeepAliveServer, old.MaxSessionExpiry
+	kept.KeepAliveMax, kept.KeepAliveServer = old.KeepAliveMax, old.KeepAliveServer
+	if !l.LiftsBaseExpiry(old) {
+		kept.MaxSessionExpiry, kept.IsExpiryAuto = old.MaxSessionExpiry, old.IsExpiryAuto
+	}
 	kept.RetainAvailable, kept.WildcardAvailable = old.RetainAvailable, old.WildcardAvailable
 	kept.SubscriptionIDAvailable, kept.SharedAvailable = old.SubscriptionIDAvailable, old.SharedAvailable
 	if kept == *l {
@@ -209,7 +217,8 @@ func (s *Session) matchDeliveries(seen *ConnectionState) (open, unsent []numbere
 			unsent = append(unsent, numberedSlot{sl, id})
 		}
 	}
-	o.queue.filter(func(e *outboundMessage) bool { return !matchQoS1(e) })
+	highest := slices.Max(slices.AppendSeq([]uint64{0}, maps.Keys(ids)))
+	o.queue.filter(func(seg *segment) bool { return seg.lowest <= highest }, func(e *outboundMessage) bool { return !matchQoS1(e) })
 	return open, unsent
 }
 

@@ -59,7 +59,7 @@ func (s *Session) TakeShared(ended bool) []ReturnedMessage {
 		}
 		id = next
 	}
-	o.queue.filter(func(e *outboundMessage) bool {
+	o.queue.filter(hasWholeEntry, func(e *outboundMessage) bool {
 		source := e.more.source()
 		if source == nil {
 			return true
@@ -81,7 +81,7 @@ func (s *Session) TakeQueued(source any, limit int) (taken []*message.Message) {
 	if !s.HasQueued() || limit <= 0 {
 		return nil
 	}
-	s.out.queue.filter(func(e *outboundMessage) bool {
+	s.out.queue.filter(hasWholeEntry, func(e *outboundMessage) bool {
 		if len(taken) == limit || e.more.source() != source {
 			return true
 		}

@@ -1,6 +1,10 @@
 package session
 
-import "github.com/millrace-mq/millrace/internal/protocol/message"
+import (
+	"slices"
+
+	"github.com/millrace-mq/millrace/internal/protocol/message"
+)
 
 // Limits on the retained messages queued in a session for new subscriptions. The byte limit does
 // not apply to the first message.
@@ -78,8 +82,13 @@ func (s *Session) LastRetained() MessageRef {
 	if o == nil {
 		return MessageRef{}
 	}
-	for i := o.queue.n - 1; i >= 0; i-- {
-		if e := o.queue.at(i); e.retain || e.m.Retain {
+	for _, seg := range slices.Backward(o.queue.segments()) {
+		if last := seg.lastRetained(); last != (MessageRef{}) {
+			return last
+		}
+	}
+	for i := o.queue.inRing - 1; i >= 0; i-- {
+		if e := o.queue.slot(i); e.retain || e.m.Retain {
 			return e.ref()
 		}
 	}
@@ -106,10 +115,33 @@ func (s *Session) AwaitsRetainedAck(last MessageRef) bool {
 			return true
 		}
 	}
-	for i := 0; last != (MessageRef{}) && i < o.queue.n; i++ {
-		if o.queue.at(i).ref() == last {
+	for i := 0; last != (MessageRef{}) && i < o.queue.inRing; i++ {
+		if o.queue.slot(i).ref() == last {
 			return true
 		}
 	}
+	for _, seg := range o.queue.segments() {
+		if last == (MessageRef{}) || last.number < seg.lowest || last.number > seg.highest {
+			continue
+		}
+		for e := range seg.view() {
+			if e.ref() == last {
+				return true
+			}
+		}
+	}
 	return false
+}
+
+// lastRetained is like Session.LastRetained for a segment.
+func (s *segment) lastRetained() (last MessageRef) {
+	if !s.hasRetained {
+		return last
+	}
+	for e := range s.view() {
+		if e.retain || e.m.Retain {
+			last = e.ref()
+		}
+	}
+	return last
 }

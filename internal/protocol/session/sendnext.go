@@ -28,13 +28,20 @@ func (s *Session) Next(now int64) (Delivery, *message.Message, bool) {
 	if o.resend != 0 {
 		return s.retransmit(now)
 	}
-	if o.queue.n == 0 || o.queue.blocked() || o.full(s.window, s.limits.MaxQueuedBytes) {
+	if o.queue.reachable() == 0 || o.queue.blocked() || o.full(s.window, s.limits.MaxQueuedBytes) {
 		return Delivery{}, nil, false
 	}
 	if next := o.queue.at(0); next.isPagedOut() && !next.isExpired(now) {
 		return Delivery{}, nil, false
 	}
+	isRefused := o.queue.failsReview(o.queue.at(0))
 	e := o.queue.pop()
+	if isRefused {
+		s.reportDrop(&e, 0, drop.NotAuthorized)
+		e.m.Release()
+		s.updateLoad()
+		return Delivery{QoS: e.qos}, nil, true
+	}
 	if e.isExpired(now) {
 		s.reportDrop(&e, 0, drop.Expired)
 		e.m.Release()
@@ -84,15 +91,19 @@ func (s *Session) retransmit(now int64) (Delivery, *message.Message, bool) {
 // receive a stub without properties or payload. DropUnauthorized examines the queued messages, and
 // the QoS 1 messages that were in flight on an earlier connection and have not been retransmitted.
 // A QoS 2 exchange that has begun must be completed (4.3.3). Each drop is reported with the reason
-// drop.NotAuthorized. DropUnauthorized returns the number of drops.
+// drop.NotAuthorized. DropUnauthorized returns the number of drops. While the session has Unloaded
+// messages, it keeps the function, and applies it to them as they load.
 func (s *Session) DropUnauthorized(may func(*message.Message) bool) int {
 	return s.dropUnsent(drop.NotAuthorized, may)
 }
 
 // Purge drops all messages that DropUnauthorized examines, with the reason drop.SessionPurged, and
 // returns their number. If the client is connected, the caller must then call Next.
-func (s *Session) Purge() int {
-	n := s.dropUnsent(drop.SessionPurged, func(*message.Message) bool { return false })
+func (s *Session) Purge() int { return s.PurgeFor(drop.SessionPurged) }
+
+// PurgeFor is like Purge with another reason.
+func (s *Session) PurgeFor(why drop.Reason) int {
+	n := s.dropUnsent(why, func(*message.Message) bool { return false })
 	if s.out != nil {
 		s.releaseQueueMemory()
 	}
@@ -101,10 +112,23 @@ func (s *Session) Purge() int {
 
 // dropUnsent implements DropUnauthorized for any reason.
 func (s *Session) dropUnsent(why drop.Reason, may func(*message.Message) bool) (n int) {
-	o := s.out
-	if o == nil {
+	if s.out == nil {
 		return 0
 	}
+	n = s.dropInflight(why, may)
+	q := &s.out.queue
+	if q.isLoading() {
+		q.tail.filters = append(q.tail.filters, queueFilter{why, may})
+	}
+	if q.n > 0 {
+		n += s.filterQueue(why, hasRefused(may), func(e *outboundMessage) bool { return may(e.m) })
+	}
+	return n
+}
+
+// dropInflight is the part of dropUnsent for the messages in flight.
+func (s *Session) dropInflight(why drop.Reason, may func(*message.Message) bool) (n int) {
+	o := s.out
 	for id, next := o.first, uint16(0); id != 0; id = next {
 		sl := &o.slots[id-1]
 		next = sl.next
@@ -112,9 +136,6 @@ func (s *Session) dropUnsent(why drop.Reason, may func(*message.Message) bool) (
 			s.discard(id, sl, why)
 			n++
 		}
-	}
-	if o.queue.n > 0 {
-		n += s.filterQueue(why, func(e *outboundMessage) bool { return may(e.m) })
 	}
 	return n
 }
@@ -134,9 +155,9 @@ func (s *Session) HasInflightQoS2(matches func(topic []byte) bool) bool {
 }
 
 // filterQueue drops the queued messages for which keep returns false and returns how many it
-// dropped.
-func (s *Session) filterQueue(why drop.Reason, keep func(*outboundMessage) bool) (n int) {
-	s.out.queue.filter(func(e *outboundMessage) bool {
+// dropped. visits is as for queue.filter.
+func (s *Session) filterQueue(why drop.Reason, visits func(*segment) bool, keep func(*outboundMessage) bool) (n int) {
+	s.out.queue.filter(visits, func(e *outboundMessage) bool {
 		if keep(e) {
 			return true
 		}

@@ -1,6 +1,7 @@
 package session
 
 import (
+	"math"
 	"slices"
 
 	"github.com/millrace-mq/millrace/internal/protocol/message"
@@ -18,6 +19,8 @@ type Snapshot struct {
 	Version mqtt.Version // protocol version of the last connection
 	Bridge  bool         // the last connection was from a bridge; see mqtt.Connect
 	Expiry  uint32       // session expiry interval in seconds, or Never
+	// IsExpiryExact reports that an Expiry of BaseExpiry is what the client has asked for.
+	IsExpiryExact bool
 	// EndsAt is when the session expires, in Unix milliseconds, or math.MaxInt64 for never. It is 0
 	// if the client was connected, in which case the expiry interval starts at Restore.
 	EndsAt int64
@@ -33,6 +36,10 @@ type Snapshot struct {
 	Subscriptions []*Subscription
 	Inflight      []SnapshotMessage // sent but not acknowledged, in send order
 	Waiting       []SnapshotMessage // queued, oldest first
+	// A long queue continues in Packed, which may be nil, and then in the stored messages with the
+	// numbers in Unloaded. Only Restore uses these two fields, and it empties Packed.
+	Packed   *PackedQueue
+	Unloaded NumberRange
 	// Received lists, in ascending order, the packet identifiers of QoS 2 messages that were
 	// accepted from the client but not yet released with PUBREL. Messages still being stored are
 	// excluded, because the client will resend them.
@@ -55,7 +62,10 @@ type SnapshotMessage struct {
 // Snapshot returns the session's persistent state. The result points to the session's
 // subscriptions, will and messages without taking references. The caller must finish with it, or
 // take its own references, before the session is used again.
-func (s *Session) Snapshot() *Snapshot {
+func (s *Session) Snapshot() *Snapshot { return s.SnapshotFront(math.MaxInt) }
+
+// SnapshotFront is like Snapshot, but has only the first queued messages, up to limit.
+func (s *Session) SnapshotFront(limit int) *Snapshot {
 	head := s.Head()
 	n := &head
 	n.Subscriptions = slices.Collect(s.All())
@@ -68,8 +78,15 @@ func (s *Session) Snapshot() *Snapshot {
 			f.Token = sl.token
 			n.Inflight = append(n.Inflight, f)
 		}
-		for i := range o.queue.n {
-			n.Waiting = append(n.Waiting, outbound(o.queue.at(i)))
+		for e := range o.queue.view() {
+			if len(n.Waiting) == limit {
+				break
+			}
+			w := outbound(e)
+			if e.isPagedOut() && len(n.Waiting) >= o.queue.inRing { // the view reuses the topic
+				w.Message.Topic = slices.Clone(w.Message.Topic)
+			}
+			n.Waiting = append(n.Waiting, w)
 		}
 	}
 	if s.in != nil {
@@ -87,6 +104,7 @@ func (s *Session) Snapshot() *Snapshot {
 func (s *Session) Head() Snapshot {
 	r := s.readRare()
 	n := Snapshot{ClientID: s.id, Version: s.version, Bridge: s.flags&bridge != 0, Expiry: r.expiry, Will: r.will}
+	n.IsExpiryExact = r.expiry == BaseExpiry && s.limits.IsExpiryAuto
 	if s.state != online {
 		n.EndsAt = r.endsAt
 		if r.will != nil {
@@ -162,6 +180,14 @@ func (o *outboundWindow) restore(n *Snapshot) {
 		}
 	}
 	for i := range n.Waiting {
-		o.queue.push(n.Waiting[i].entry())
+		e := n.Waiting[i].entry()
+		if o.queue.n > o.queue.inRing && e.canPageOut() { // PageOut does not reach the tail
+			e.pageOut(nil)
+		}
+		o.queue.push(e)
 	}
+	if n.Packed != nil {
+		o.queue.addPacked(n.Packed)
+	}
+	o.queue.setUnloaded(n.Unloaded)
 }

@@ -134,7 +134,7 @@ func (c *integrityChecker) reportCorruptFile(info pebble.DataCorruptionInfo) {
 func (c *integrityChecker) Session(_ uint64, n *session.Snapshot) error {
 	c.report.Sessions++
 	c.report.Subscriptions += len(n.Subscriptions)
-	c.report.Messages += len(n.Inflight) + len(n.Waiting)
+	c.report.Messages += len(n.Inflight) + len(n.Waiting) + n.Packed.Len()
 	return nil
 }
 

@@ -26,6 +26,7 @@ const (
 	tagLastSeen       // start uvarint | end uvarint | cause u8 | [port u16 | IP address]
 	tagWillDisconnect // earliest version uvarint | latest version uvarint
 	tagRights         // access version uvarint | encoded rights
+	tagExactExpiry    // no value
 	tagUnknown        // the first undefined tag; decodeHead skips such fields
 )
 
@@ -61,6 +62,9 @@ func appendHead(dst []byte, n *session.Snapshot) []byte {
 	}
 	if n.Rights != "" {
 		dst = appendField(dst, tagRights, append(binary.AppendUvarint(nil, n.AccessVersion), n.Rights...))
+	}
+	if n.IsExpiryExact {
+		dst = append(dst, tagExactExpiry, 0)
 	}
 	return dst
 }
@@ -168,6 +172,9 @@ func decodeField(n *session.Snapshot, tag byte, value []byte) bool {
 		n.AccessVersion = r.Uvarint()
 		n.Rights = string(r.Rest)
 		return !r.Bad && n.Rights != ""
+	case tagExactExpiry:
+		n.IsExpiryExact = true
+		return r.Done()
 	case tagLastSeen:
 		return decodeLastSeen(&n.LastSeen, &r)
 	default:

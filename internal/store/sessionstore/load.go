@@ -19,7 +19,8 @@ import (
 // LoadVisitor receives the contents of a shard when it is loaded.
 type LoadVisitor interface {
 	// Session receives one session. The visitor must call Keep on any message that it uses after
-	// the call. Most messages of a long backlog are descriptions; see maxLoadedBytes.
+	// the call. Most messages of a long backlog are descriptions; see maxLoadedBytes. The
+	// visitor must also handle n.Packed.
 	Session(sid uint64, n *session.Snapshot) error
 	// Retained receives a retained message, which is valid only during the call. A message without
 	// a payload is a tombstone for a cleared topic. version is the version stored by Shard.Retain.
@@ -39,7 +40,12 @@ func (s *Shard) Load(v LoadVisitor) error {
 		return err
 	}
 	defer stored.Close()
-	_, err = stored.LoadNext(math.MaxInt)
+	if _, ok := v.(LongQueueVisitor); ok {
+		err = stored.LoadEager()
+	}
+	for done := false; !done && err == nil; {
+		done, err = stored.LoadNext(math.MaxInt)
+	}
 	return err
 }
 
@@ -75,10 +81,16 @@ type loader struct {
 	// messages holds the shared messages that were read and are still in memory, by number.
 	messages map[uint64]weak.Pointer[message.Message]
 
-	sid     uint64
-	current *session.Snapshot // session being loaded, or nil
-	items   []loadedMessage   // messages of the current session, sorted by number
-	bytes   int               // size of those messages
+	sid      uint64
+	current  *session.Snapshot // session being loaded, or nil
+	items    []loadedMessage   // messages of the current session, sorted by number
+	bytes    int               // size of those messages, including the packed ones
+	queued   int               // number of those that have no packet identifier
+	borrowed message.Message   // points into the record that is being packed
+	// long is nil unless a long queue may be left on disk in part.
+	long LongQueueVisitor
+	// maxMessages and maxBytes cache the result of LongQueueVisitor.InflightLimits, or are 0.
+	maxMessages, maxBytes int
 }
 
 // maxLoadedBytes is the size of a session's messages from which further ones are loaded without
@@ -131,6 +143,9 @@ func (l *loader) findSharedMessage(number uint64) (m *message.Message, err error
 	}
 	if err != nil || m == nil {
 		return nil, cmp.Or(err, fmt.Errorf("message %d is referenced by a session but is missing", number))
+	}
+	if len(l.messages) == maxCachedShared {
+		clear(l.messages)
 	}
 	l.messages[number] = weak.Make(m)
 	return m, nil
@@ -213,6 +228,12 @@ func (l *loader) decodeItem(number uint64, value []byte, o *session.SnapshotMess
 }
 
 func (l *loader) loadItem(number uint64, value []byte) error {
+	if l.leavesRestOnDisk(number) {
+		return l.markUnloaded(number)
+	}
+	if isPacked, err := l.packIfQueued(number, value); isPacked || err != nil {
+		return err
+	}
 	var o session.SnapshotMessage
 	if err := l.decodeItem(number, value, &o); err != nil {
 		return err
@@ -225,16 +246,22 @@ func (l *loader) loadItem(number uint64, value []byte) error {
 		m.Release()
 	}
 	l.bytes += o.Message.FullSize()
-	i, ok := slices.BinarySearchFunc(l.items, number, func(e loadedMessage, n uint64) int {
-		return cmp.Compare(e.Number, n)
-	})
+	i, ok := l.findItem(number)
 	if ok { // a packet ID was assigned after the message was queued
 		o.PacketID = l.items[i].PacketID
 		l.items[i].SnapshotMessage = o
 		return nil
 	}
+	if o.PacketID == 0 {
+		l.queued++
+	}
 	l.items = slices.Insert(l.items, i, loadedMessage{o, o.QoS == 1 && o.PacketID != 0})
 	return nil
+}
+
+// findItem is like slices.BinarySearch for a message number in l.items.
+func (l *loader) findItem(number uint64) (i int, ok bool) {
+	return slices.BinarySearchFunc(l.items, number, func(e loadedMessage, n uint64) int { return cmp.Compare(e.Number, n) })
 }
 
 // finish passes the current session, if there is one, to the visitor.
@@ -246,6 +273,7 @@ func (l *loader) finish() error {
 	l.splitMessages(n)
 	clear(l.items)
 	l.current, l.items, l.bytes = nil, l.items[:0], 0
+	l.queued, l.maxMessages, l.maxBytes = 0, 0, 0
 	if err := l.v.Session(l.sid, n); err != nil {
 		return fmt.Errorf("session %d: %w", l.sid, err)
 	}

@@ -24,6 +24,7 @@ type Machine struct {
 
 	usage         shardUsage
 	highestStored atomic.Uint64 // the field highest, as of the last batch
+	sharedCount   atomic.Int64  // the length of refs, as of the last batch
 
 	// The following fields are owned by the goroutine that applies log entries.
 	index  uint64            // log index of the last committed entry
@@ -133,6 +134,7 @@ func (m *Machine) write(batch *pebble.Batch, commands []appliedProposal, index u
 	defer func() {
 		m.usage.update(func() { m.usage.written += int64(batch.Len() - before) })
 		m.highestStored.Store(m.highest)
+		m.sharedCount.Store(int64(len(m.refs)))
 		m.batch = nil
 		m.deleted = nil
 		m.ahead = lookahead{}

@@ -30,7 +30,7 @@ func (s *Shard) ReadMessages(reads []*MessageRead) error {
 	store.reading.RLock()
 	defer store.reading.RUnlock()
 	if store.isClosed {
-		return errViewClosed
+		return ErrStoreClosed
 	}
 	for _, r := range reads {
 		slices.Sort(r.Numbers)

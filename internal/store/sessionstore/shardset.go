@@ -337,3 +337,6 @@ func (ss *ShardSet) Idle() bool {
 	}
 	return true
 }
+
+// Store returns the store that holds the shards.
+func (ss *ShardSet) Store() *Store { return ss.store }

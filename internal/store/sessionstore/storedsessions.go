@@ -73,7 +73,8 @@ func (v *openViews) list() []*StoredSessions {
 	return slices.Clone(v.views)
 }
 
-var errViewClosed = errors.New("the shard is closed")
+// ErrStoreClosed is the error of a read after its shard or the store has closed.
+var ErrStoreClosed = errors.New("the shard is closed")
 
 func newStoredSessions(s *Shard, v LoadVisitor) (l *StoredSessions, err error) {
 	l = &StoredSessions{early: map[uint64]bool{}, nextFilter: keyOf(s.machine, kindFilter)}
@@ -109,7 +110,7 @@ func (l *StoredSessions) Close() {
 func (l *StoredSessions) read(f func() error) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	err := errViewClosed
+	err := ErrStoreClosed
 	if l.sessions != nil {
 		err = f()
 	}
@@ -120,12 +121,14 @@ func (l *StoredSessions) read(f func() error) error {
 }
 
 // LoadNext advances over up to limit sessions in the order of their creation, and loads those that
-// are not loaded yet. It reports whether all sessions are loaded.
+// are not loaded yet. It stops early after a long session. It reports whether all sessions are
+// loaded.
 func (l *StoredSessions) LoadNext(limit int) (done bool, err error) {
+	const maxSkippedKeys = 4096
 	done = true
 	err = l.read(func() error {
-		from := appendNumber(keyOf(l.shard.machine, kindSession), l.next)
-		err := scanRange(l.sessions, from, keyOf(l.shard.machine, kindSession+1), func(key, value []byte) error {
+		from, skipped := appendNumber(keyOf(l.shard.machine, kindSession), l.next), 0
+		err := scanRange(l.sessions, from, keyOf(l.shard.machine, kindSession+1), func(key, value []byte) (err error) {
 			if len(key) < len(from) {
 				return errMalformed
 			}
@@ -138,10 +141,13 @@ func (l *StoredSessions) LoadNext(limit int) (done bool, err error) {
 				}
 				l.next = sid + 1
 			}
-			if l.early[sid] {
-				return nil
+			if !l.early[sid] {
+				err = l.loadSessionPart(key[2:], value)
+			} else if skipped++; skipped == maxSkippedKeys {
+				err = errStopScan
 			}
-			return l.loadSessionPart(key[2:], value)
+			done = err != errStopScan
+			return err
 		})
 		if err != nil {
 			return err
@@ -157,8 +163,15 @@ func (l *StoredSessions) LoadClient(clientID string) error {
 }
 
 // LoadEager loads the sessions that have had a subscription for which IsIndexed is false, or one
-// that was stored with a group.
-func (l *StoredSessions) LoadEager() error { return l.loadIndexed(kindEager, nil) }
+// that was stored with a group. It loads their whole queues, because a leased message can be in
+// flight after any number of queued ones. A LongQueueVisitor takes effect for the later sessions.
+func (l *StoredSessions) LoadEager() error {
+	err := l.loadIndexed(kindEager, nil)
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.long, _ = l.v.(LongQueueVisitor)
+	return err
+}
 
 func (l *StoredSessions) loadIndexed(kind byte, name []byte) error {
 	return l.read(func() error {

@@ -98,7 +98,7 @@ export function ClientView({ route }: { route: Route }) {
         <>
           <Figures>
             <Figure name="In flight" note={!c.connected ? undefined : c.silent ? <>limit {brief(c.max_in_flight)}, no acknowledgment for <Age of={c.silent} /></> : `limit ${brief(c.max_in_flight)}`} alarm={c.connected && c.in_flight >= c.max_in_flight}>{brief(c.in_flight)}</Figure>
-            <Figure name="Queued" note={`${bytes(c.waiting_bytes)}; limit ${brief(c.max_waiting)} messages`} alarm={c.waiting > 0 && c.connected}>{brief(c.waiting)}</Figure>
+            <Figure name="Queued" note={`${bytes(c.waiting_bytes)}; ${c.max_waiting < 0 ? "grows while the disk has room" : `limit ${brief(c.max_waiting)} messages`}`} alarm={c.waiting > 0 && c.connected}>{brief(c.waiting)}</Figure>
             <Figure name="Dropped" note={drops.length ? <>since <Time at={drops.map((r) => r.first).sort()[0]} /></> : 'in the last hour'} alarm={drops.length > 0}>{brief(drops.reduce((n, r) => n + r.times, 0))}</Figure>
             <Figure name="Subscriptions">{brief(c.subscriptions)}</Figure>
           </Figures>
