@@ -277,9 +277,9 @@ func TestRefusedBackupIsLoggedAsFailure(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, _ = io.Copy(io.Discard, response.Body) // the audit entry is written before the response ends
 	response.Body.Close()
-	if log := n.log.String(); !strings.Contains(log, "status=409") || !strings.Contains(log, "backup refused") {
-		t.Errorf("got status %d and this log:\n%s", response.StatusCode, log)
-	}
+	n.waitUntil("the log, which is written in the background, has the refusal", func() bool {
+		log := n.log.String()
+		return strings.Contains(log, "status=409") && strings.Contains(log, "backup refused")
+	})
 }
