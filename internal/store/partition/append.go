@@ -17,6 +17,9 @@ func (m *Machine) appendBatch(index uint64, command uint32, data []byte) Command
 	}
 	m.tick(info.time)
 	m.expire()
+	if data[3]&batchDisplaces != 0 {
+		defer m.displace(m.PendingBytes()+m.pending.unmatched.bytes, m.end)
+	}
 	s := &m.settings
 	plain := (info.flags&batchDedup == 0 || s.DedupWindow == 0) && info.flags&(batchOrigins|batchSpare) == 0
 	bytes := uint64(len(data) - info.begin)
@@ -93,8 +96,21 @@ func (m *Machine) RejectsAll(batch []byte) bool {
 	if !ok || m.settings.MaxAge > 0 && m.start < m.end && m.head.run.time < info.time-m.settings.MaxAge {
 		return false // applying the batch would first drop expired messages
 	}
+	spare := m.findSpareRoom(info.flags)
+	return m.isAllNew(batch, &info, func(size int) bool { return !spare.take(size) || !m.fits(1, uint64(size)) })
+}
+
+// IsAllNew reports whether no message of the batch is the duplicate of a stored one. Only such a
+// batch may be rejected without being applied.
+func (m *Machine) IsAllNew(batch []byte) bool {
+	info, ok := parseBatch(batch)
+	return ok && m.isAllNew(batch, &info, func(int) bool { return true })
+}
+
+// isAllNew is like IsAllNew, and also requires that also returns true for the size of each message.
+func (m *Machine) isAllNew(batch []byte, info *decodedBatchHeader, also func(size int) bool) bool {
 	b := batch[info.begin:]
-	origins, ok := validateBatch(b, info)
+	origins, ok := validateBatch(b, *info)
 	if !ok {
 		return false
 	}
@@ -103,10 +119,9 @@ func (m *Machine) RejectsAll(batch []byte) bool {
 			return false
 		}
 	}
-	spare := m.findSpareRoom(info.flags)
 	for range info.count {
 		flags, body, n, _ := frame(b)
-		if spare.take(n) && m.fits(1, uint64(n)) {
+		if !also(n) {
 			return false
 		}
 		if flags&messageDedup != 0 && m.settings.DedupWindow > 0 {

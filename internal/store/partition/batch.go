@@ -44,7 +44,7 @@ type Message struct {
 // Size returns the number of bytes that count against MaxMessageSize.
 func (m *Message) Size() int { return len(m.Topic) + len(m.Props) + len(m.Payload) }
 
-// batchHeader is the size of a batch header in bytes: version, kind, flags, a zero byte, message
+// batchHeader is the size of a batch header in bytes: version, kind, two bytes of flags, message
 // count (4 bytes) and time (8 bytes). If batchGroup is set, a group name follows the header.
 const batchHeader = 16
 
@@ -59,6 +59,9 @@ const (
 	batchReturn    = 1 << 6 // claimants give the messages back; see Batch.AddReturned
 	batchRelocated = 1 << 7 // the messages are copies of stored ones; see Relocation
 )
+
+// batchDisplaces is a flag in the second byte of flags; see Batch.Displace.
+const batchDisplaces = 1 << 0
 
 // Flags of a message. The two lowest bits are the QoS.
 const (
@@ -234,7 +237,7 @@ type decodedBatchHeader struct {
 
 // parseBatch decodes the header of the batch b and reports whether it is valid.
 func parseBatch(b []byte) (i decodedBatchHeader, ok bool) {
-	if len(b) < batchHeader || b[0] != commandVersion || b[1] != kindAppend || b[3] != 0 {
+	if len(b) < batchHeader || b[0] != commandVersion || b[1] != kindAppend || b[3]&^batchDisplaces != 0 {
 		return i, false
 	}
 	i.flags, i.count, i.begin = b[2], binary.LittleEndian.Uint32(b[4:]), batchHeader

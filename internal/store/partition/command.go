@@ -29,6 +29,7 @@ const (
 	kindClaim
 	kindMove
 	kindFinalClaim
+	kindDropUnmatched
 )
 
 // These errors are returned in CommandResult.Err. A command that fails with one of them has no
@@ -102,8 +103,10 @@ func AppendCreateGroup(dst []byte, g *GroupSpec) []byte {
 }
 
 // AppendSetGroup is like AppendCreateGroup, but gives an existing consumer group the filter of g.
-// The group keeps its ID and its settlements, and loses its members. Under RetainWork, its
-// unsettled messages that the new filter excludes are dead-lettered when they are due.
+// The group keeps its settlements, and loses its members. Under RetainWork, it is offered the
+// messages again that it has excluded and no group has processed. Its unsettled messages that the
+// new filter excludes become unmatched when they are due, or are dead-lettered if another group has
+// matched them.
 func AppendSetGroup(dst []byte, g *GroupSpec) []byte {
 	return g.append(append(dst, commandVersion, kindSetGroup))
 }

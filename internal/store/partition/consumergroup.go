@@ -12,7 +12,10 @@ type consumerGroup struct {
 	// filterSince is the end offset at the last change of the filter, or 0 if there was none. It
 	// has no effect once the floor has reached it.
 	filterSince uint64
-	stream      bool
+	// reopened holds the offsets that a change of the filter has made unsettled again. It may be
+	// nil, and has no effect without filterSince.
+	reopened *settledOffsets
+	stream   bool
 	settledOffsets
 	failures failures // of unsettled messages
 	// returned holds the unsettled messages that claimants have given back. Their offsets are below
@@ -85,8 +88,19 @@ func (g *consumerGroup) isAddressed(m *Message) bool {
 // isDisplaced reports whether the unsettled message at offset may have been kept for g under an
 // earlier filter, and does not match the current one.
 func (g *consumerGroup) isDisplaced(offset uint64, m *Message) bool {
-	return offset < g.filterSince && g.isAddressed(m) && !g.matches(m.Topic)
+	return offset < g.filterSince && g.isAddressed(m) && !g.matches(m.Topic) && (g.reopened == nil || !g.reopened.contains(offset))
 }
+
+// forgetFilterChange clears a filterSince that the floor has reached, as a snapshot does. Call it
+// before the floor can move back, so that replicas agree whether or not they have restored one.
+func (g *consumerGroup) forgetFilterChange() {
+	if g.filterSince <= g.floor {
+		g.filterSince, g.reopened = 0, nil
+	}
+}
+
+// hasReopened reports whether reopened belongs in a snapshot.
+func (g *consumerGroup) hasReopened() bool { return g.reopened != nil && g.filterSince > g.floor }
 
 // Matches reports whether the group's filter matches the Message.Topic of a message.
 func (g *GroupInfo) Matches(name []byte) bool { return matchesFilter([]byte(g.Filter), name) }

@@ -215,9 +215,9 @@ func (d *Dispatcher) offer(c *groupDispatchState, m *GroupMember, it pendingDeli
 	switch {
 	case !c.isDisplaced(it.offset, &l.Message):
 		verdict = d.sink.Deliver(l)
-	case d.m.settings.Retention == RetainLog:
-		// The group's new filter excludes the message. A log needs no dead letter for it, because a
-		// seek can still reach the message.
+	case d.m.settings.Retention == RetainLog || d.m.isOnlyHolder(c.consumerGroup, it.offset):
+		// The group's new filter excludes the message. It needs no dead letter, because it stays
+		// in the queue.
 		verdict = Excluded
 	default:
 		why = FilterChanged

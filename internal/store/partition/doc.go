@@ -97,8 +97,9 @@
 //     that predate the group, and expired messages, are settled when the dispatcher reaches them.
 //     In a work queue, expired messages are removed even if the dispatcher never
 //     reaches them.
+//   - A work queue keeps a message that every group excludes; see unmatched.go.
 //   - A change of a group's filter removes its members. In a work queue, the group's backlog
-//     outside the new filter is dead-lettered.
+//     outside the new filter stays as unmatched, or is dead-lettered if another group matches it.
 //   - A stream cursor (GroupSpec.Stream) does not delay retention or log compaction. Its leases do
 //     not expire, and any acknowledgement settles the message.
 //   - A settle command affects only the offsets that it lists. A seek gives the group a new ID, so

@@ -16,6 +16,7 @@ const (
 	// Delivery failed permanently and there is no dead-letter queue.
 	LostUndeliverable
 	LostToFilter // every group excluded the message
+	LostToShare  // a batch has taken its place; see Batch.Displace
 	LossCauses   // the number of causes
 )
 
@@ -48,7 +49,7 @@ func (m *Machine) accountFor(g *consumerGroup, c settleCause, s offsetRange) {
 		return
 	}
 	if c != causeExcluded {
-		m.accounted.set(s, &m.pool)
+		m.account(s)
 		return
 	}
 	for at := g.next(s.lo, s.hi, false); at < s.hi; at = g.next(at+1, s.hi, false) {
@@ -57,9 +58,9 @@ func (m *Machine) accountFor(g *consumerGroup, c settleCause, s offsetRange) {
 }
 
 // countExcluded counts the message at offset as lost if no group other than g, which may be nil,
-// still needs it, and no group has settled it for another cause.
+// still needs it, no group has settled it for another cause, and the queue does not keep it.
 func (m *Machine) countExcluded(g *consumerGroup, offset uint64) {
-	if m.tracksPending() && !m.heldByOther(g, offset) {
+	if m.tracksPending() && !m.keepsUnmatched() && !m.heldByOther(g, offset) {
 		m.losses[LostToFilter] += m.accounted.set(offsetRange{offset, offset + 1}, &m.pool)
 	}
 }

@@ -31,7 +31,7 @@ type Machine struct {
 	// partition's start offset.
 	removed settledOffsets
 	// accounted holds the offsets of a work queue that a group has processed, dead-lettered or
-	// found expired, or that are counted as LostToFilter. Its floor is at least the start offset.
+	// found expired, or that are counted as lost. Its floor is at least the start offset.
 	accounted settledOffsets
 	nextID    uint64
 	dedup     dedupWindow
@@ -145,6 +145,8 @@ func (m *Machine) applyCommand(index uint64, n int, data []byte) CommandResult {
 		return m.claim(d, data[1] == kindFinalClaim)
 	case kindRemove:
 		return m.remove(d)
+	case kindDropUnmatched:
+		return m.applyDropUnmatched(&d)
 	case kindMove:
 		r := m.remove(d)
 		m.dropped -= r.Value
@@ -354,6 +356,9 @@ func (m *Machine) createGroup(d *wire.Decoder, mayChangeFilter bool) CommandResu
 		// This is the queue's first consumer group. No group will receive the pending messages
 		// before its start position, so they are lost.
 		m.losses[LostToSeek] += m.countPending(m.start, g.floor)
+		if m.keepsUnmatched() {
+			m.account(offsetRange{m.start, g.floor})
+		}
 	}
 	m.registerGroup(g)
 	m.groupChanged(g)
@@ -361,6 +366,10 @@ func (m *Machine) createGroup(d *wire.Decoder, mayChangeFilter bool) CommandResu
 }
 
 func (m *Machine) changeFilter(g *consumerGroup, filter []byte) {
+	g.forgetFilterChange()
+	if m.keepsUnmatched() && m.accounted.floor < m.end && (g.hasFilter() || m.pending.unmatched.count > 0) {
+		m.reopenExcluded(g)
+	}
 	if g.hasFilter() {
 		m.filters--
 	}
@@ -425,10 +434,12 @@ func (m *Machine) deleteGroup(d *wire.Decoder) CommandResult {
 	m.unregisterGroup(g)
 	// Count the deleted group's backlog as lost only if another consumer group exists. Otherwise
 	// the backlog is retained for the next group that is created.
-	if !g.stream && m.settings.Retention == RetainWork && m.hasHolder() {
-		m.losses[LostToGroupDeletion] += g.unsettled(m.end)
-	}
+	isLost := !g.stream && m.settings.Retention == RetainWork && m.hasHolder()
+	backlog, unmatched := g.unsettled(m.end), m.pending.unmatched.count
 	m.groupChanged(g)
+	if isLost { // the messages that no other group matches stay
+		m.losses[LostToGroupDeletion] += backlog - (m.pending.unmatched.count - unmatched)
+	}
 	return CommandResult{Value: g.id}
 }
 
@@ -446,13 +457,10 @@ func (m *Machine) seek(d *wire.Decoder) CommandResult {
 	floor := m.Resolve(to)
 	if !g.stream && m.settings.Retention == RetainWork && floor > g.floor {
 		m.losses[LostToSeek] += floor - g.floor - g.count(g.floor, floor)
+		m.accountSkipped(g, floor)
 	}
 	m.unregisterGroup(g)
-	// A snapshot omits a filterSince that the floor has reached. Clear it before the floor can move
-	// back, so that all replicas agree, whether or not they have restored a snapshot.
-	if g.filterSince <= g.floor {
-		g.filterSince = 0
-	}
+	g.forgetFilterChange()
 	g.settledOffsets = settledOffsets{floor: floor}
 	g.checkpoint, g.acknowledged, g.failures, g.returned = Checkpoint{}, nil, nil, nil
 	m.registerGroup(g)
@@ -489,17 +497,28 @@ func (m *Machine) remove(d wire.Decoder) CommandResult {
 		if at >= m.end {
 			break
 		}
-		m.dropped += m.removed.set(offsetRange{at, at + 1}, &m.pool)
-		for _, g := range m.groups {
-			g.set(offsetRange{at, at + 1}, &m.pool)
-			g.forget(offsetRange{at, at + 1})
-		}
-		m.markSettled(at, at+1)
+		m.removeRange(offsetRange{at, at + 1})
 		at++
 	}
 	m.advance(m.start)
 	m.collect()
 	return CommandResult{Value: m.dropped - had}
+}
+
+// removeRange drops the stored messages in s for every group, and returns their number. The caller
+// must then call advance and collect.
+func (m *Machine) removeRange(s offsetRange) uint64 {
+	if m.keepsUnmatched() {
+		m.account(s)
+	}
+	n := m.removed.set(s, &m.pool)
+	m.dropped += n
+	for _, g := range m.groups {
+		g.set(s, &m.pool)
+		g.forget(s)
+	}
+	m.markSettled(s.lo, s.hi)
+	return n
 }
 
 func (m *Machine) configure(d *wire.Decoder) CommandResult {
@@ -512,7 +531,13 @@ func (m *Machine) configure(d *wire.Decoder) CommandResult {
 	if s.BirthScope != m.settings.BirthScope {
 		m.births.EndAll(m.end)
 	}
+	// A node whose catalog lags behind the feature level must not turn this off again.
+	s.KeepsUnmatched = max(s.KeepsUnmatched, m.settings.KeepsUnmatched)
+	wasKeeping := m.keepsUnmatched()
 	m.settings = s
+	if m.keepsUnmatched() && !wasKeeping {
+		m.accountSettled()
+	}
 	m.configVersion++
 	m.recountPending()
 	m.collect()

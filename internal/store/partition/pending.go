@@ -15,6 +15,7 @@ type pendingState struct {
 	settled      settledOffsets // offsets that are not pending; its floor is at least Machine.start
 	settledBytes uint64         // size of the settled messages that are still stored
 	location     messageLocation
+	unmatched    unmatchedState
 }
 
 // tracksPending reports whether only pending messages count against MaxBytes. That is the case
@@ -25,8 +26,8 @@ func (m *Machine) tracksPending() bool { return m.settings.Retention == RetainWo
 // RetainLog.
 func (m *Machine) PendingBytes() uint64 { return m.bytes - m.pending.settledBytes }
 
-// Pending returns the number of pending messages. Its cost is proportional to the number of stored
-// messages.
+// Pending returns the number of pending and unmatched messages. Its cost is proportional to the
+// number of stored messages.
 func (m *Machine) Pending() uint64 { return m.countPending(m.start, m.end) }
 
 // freeBytes returns how many more bytes fit under MaxBytes. The result is negative if the limit is
@@ -78,8 +79,8 @@ func (m *Machine) nextSettled(lo, hi uint64) offsetRange {
 	return offsetRange{lo, hi}
 }
 
-// countPending returns the number of pending messages in [lo, hi). Without a group, all messages
-// are pending under RetainWork and none are under RetainLog.
+// countPending returns the number of pending and unmatched messages in [lo, hi). Without a group,
+// all messages are pending under RetainWork and none are under RetainLog.
 func (m *Machine) countPending(lo, hi uint64) uint64 {
 	if m.settings.Retention == RetainLog && !m.hasHolder() {
 		return 0
@@ -88,6 +89,9 @@ func (m *Machine) countPending(lo, hi uint64) uint64 {
 	for lo < hi {
 		s := m.nextSettled(lo, hi)
 		n, lo = n-(s.hi-s.lo), s.hi
+		if m.keepsUnmatched() {
+			m.eachUnaccounted(s, func(s offsetRange) { n += s.hi - s.lo })
+		}
 	}
 	return n
 }
@@ -104,6 +108,7 @@ func (m *Machine) markSettled(lo, hi uint64) {
 			to := p.settled.next(at, s.hi, true)
 			p.settledBytes += m.sizeOf(at, to)
 			p.settled.set(offsetRange{at, to}, &m.pool)
+			m.noteUnmatched(offsetRange{at, to})
 			at = p.settled.next(to, s.hi, false)
 		}
 		lo = s.hi
@@ -114,6 +119,7 @@ func (m *Machine) markSettled(lo, hi uint64) {
 // dropped. The parameter to is the new start offset. Call forgetSettled before advancing m.start.
 func (m *Machine) forgetSettled(to uint64) {
 	p := &m.pending
+	m.uncountUnmatched(offsetRange{m.start, to})
 	for at := m.start; at < to && p.settledBytes > 0; {
 		lo := p.settled.next(at, to, true)
 		at = p.settled.next(lo, to, false)
@@ -124,7 +130,7 @@ func (m *Machine) forgetSettled(to uint64) {
 
 // recountPending recomputes the pending state after the groups or the settings have changed.
 func (m *Machine) recountPending() {
-	m.pending.settled, m.pending.settledBytes = settledOffsets{floor: m.start}, 0
+	m.pending.settled, m.pending.settledBytes, m.pending.unmatched = settledOffsets{floor: m.start}, 0, unmatchedState{}
 	if m.tracksPending() && m.start < m.end {
 		m.head.run.trim(m.start) // match Snapshot, so that restored replicas compute the same sizes
 		m.markSettled(m.start, m.end)
@@ -203,12 +209,12 @@ func (m *Machine) storeBySize(r offsetRun, b []byte) {
 	m.store(&r)
 }
 
-// dropPendingBytes drops the oldest messages until the pending messages fit within MaxBytes. It
-// never drops the newest message.
-func (m *Machine) dropPendingBytes() {
-	for limit := uint64(m.settings.MaxBytes); m.PendingBytes() > limit && m.start+1 < m.end; {
+// dropPendingBytes drops the oldest messages below the offset keepFrom, until the pending messages
+// take at most limit bytes.
+func (m *Machine) dropPendingBytes(limit, keepFrom uint64, why LossCause) {
+	for m.PendingBytes() > limit && m.start < keepFrom {
 		r := &m.head.run
 		needed := max(1, (m.PendingBytes()-limit)/max(1, r.bytesBefore(m.start+1)))
-		m.discard(min(m.start+needed, r.end(), m.end-1), LostToOverflow)
+		m.discard(min(m.start+needed, r.end(), keepFrom), why)
 	}
 }

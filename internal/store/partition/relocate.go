@@ -25,16 +25,28 @@ const storedOverhead = 80
 // LiveBytes returns an upper estimate of the log space that the needed messages take, if they are
 // stored without any others.
 func (m *Machine) LiveBytes() int64 {
-	messages := m.Messages()
-	if m.tracksPending() {
-		settled := &m.pending.settled
-		messages = m.end - settled.floor - settled.n
+	return int64(m.PendingBytes() + m.pending.unmatched.bytes + m.retired.bytes + m.countLive()*uint64(storedOverhead+m.longestAddressee))
+}
+
+// countLive returns the number of messages that the partition needs.
+func (m *Machine) countLive() uint64 {
+	if !m.tracksPending() {
+		return m.Messages()
 	}
-	return int64(m.PendingBytes() + m.retired.bytes + messages*uint64(storedOverhead+m.longestAddressee))
+	settled := &m.pending.settled
+	return m.end - settled.floor - settled.n + m.pending.unmatched.count
+}
+
+// nextLive returns the first pending or unmatched offset in [from, to), or to.
+func (m *Machine) nextLive(from, to uint64) uint64 {
+	if m.pending.unmatched.count > 0 {
+		to = m.accounted.next(from, to, false)
+	}
+	return m.pending.settled.next(from, to, false)
 }
 
 // SettledBytes returns the encoded size of the messages that a relocation would forget.
-func (m *Machine) SettledBytes() uint64 { return m.pending.settledBytes }
+func (m *Machine) SettledBytes() uint64 { return m.pending.settledBytes - m.pending.unmatched.bytes }
 
 // Relocation is a plan to move the pending messages in a range of offsets to the end of the log.
 type Relocation struct {
@@ -58,8 +70,8 @@ func (m *Machine) PlanRelocation(maxBytes uint64, yieldsCheckpoints bool) (r Rel
 		r.To = min(r.To, m.retainFrom())
 	}
 	var location messageLocation
-	settled, bytes := &m.pending.settled, uint64(0)
-	for at := settled.next(r.From, r.To, false); at < r.To; at = settled.next(at+1, r.To, false) {
+	bytes := uint64(0)
+	for at := m.nextLive(r.From, r.To); at < r.To; at = m.nextLive(at+1, r.To) {
 		bytes += m.sizeOf(at, at+1)
 		if len(r.Offsets) == MaxBatch || len(r.Offsets) > 0 && bytes > maxBytes {
 			r.To = at

@@ -56,8 +56,8 @@ func (m *Machine) discard(before uint64, why LossCause) {
 	m.collect() // the messages that follow may already be settled
 }
 
-// collect drops the oldest messages that every consumer group has settled. It does nothing unless
-// retention is RetainWork.
+// collect drops the oldest messages that every consumer group has settled, except unmatched ones.
+// It does nothing unless retention is RetainWork.
 func (m *Machine) collect() {
 	if m.settings.Retention != RetainWork {
 		return
@@ -70,6 +70,10 @@ func (m *Machine) collect() {
 	}
 	if !any || floor <= m.start {
 		return
+	}
+	if m.keepsUnmatched() && m.accounted.floor < floor {
+		defer m.removeSpent(min(floor, m.retainFrom()))
+		floor = m.accounted.floor
 	}
 	for _, g := range m.groups {
 		if g.stream {
@@ -109,10 +113,10 @@ func (m *Machine) trimAfterAppend(info *decodedBatchHeader) {
 	m.enforceLimits()
 }
 
-// enforceLimits drops the oldest messages until the partition is within MaxDepth and MaxBytes. It
-// applies only under RetainLog or DropOldest. The newest message is never dropped because of
-// MaxBytes.
+// enforceLimits drops messages until the partition is within MaxDepth and MaxBytes: first unmatched
+// ones, and under RetainLog or DropOldest the oldest. MaxBytes never drops the newest of those.
 func (m *Machine) enforceLimits() {
+	m.fitUnmatched()
 	s := &m.settings
 	if s.Retention != RetainLog && s.Overflow != DropOldest {
 		return
@@ -124,7 +128,7 @@ func (m *Machine) enforceLimits() {
 	}
 	stored := s.MaxBytes
 	if s.MaxBytes > 0 && m.tracksPending() {
-		m.dropPendingBytes()
+		m.dropPendingBytes(uint64(s.MaxBytes), max(m.end, 1)-1, LostToOverflow)
 		stored = s.MaxStoredBytes
 	}
 	for stored > 0 && m.bytes > uint64(stored) && m.head.run.end() < m.index.last.end() {

@@ -103,6 +103,10 @@ type Settings struct {
 	// messages would get other offsets. The next leader resets it.
 	MaxStoredBytes int64
 
+	// KeepsUnmatched, if not 0, makes a work queue keep the messages that every group excludes. It
+	// needs feature.Keep, and stays set.
+	KeepsUnmatched int64
+
 	// Paused stops deliveries. Publishing is not affected.
 	Paused bool
 
@@ -150,7 +154,7 @@ func (s *Settings) Check() error {
 func (s *Settings) numbers() []*int64 {
 	return []*int64{
 		&s.MaxAge, &s.MaxBytes, &s.MaxDepth, &s.MaxMessageSize, &s.Lease, &s.MaxDeliveries, &s.Backoff, &s.BackoffMax,
-		&s.DedupWindow, &s.DedupLimit, &s.MaxGroups, &s.BirthScope, &s.MaxStoredBytes,
+		&s.DedupWindow, &s.DedupLimit, &s.MaxGroups, &s.BirthScope, &s.MaxStoredBytes, &s.KeepsUnmatched,
 	}
 }
 

@@ -62,6 +62,7 @@ const (
 	sectionFailures
 	sectionLasting // the number of newest messages that have no expiry time
 	sectionReturned
+	sectionReopened
 )
 
 // sections returns the flags of the optional sections that the state needs.
@@ -87,6 +88,9 @@ func (m *Machine) sections() (flags byte) {
 		}
 		if len(g.returned) > 0 {
 			flags |= sectionReturned
+		}
+		if g.hasReopened() {
+			flags |= sectionReopened
 		}
 	}
 	return flags
@@ -124,6 +128,15 @@ func (m *Machine) appendSections(dst []byte) []byte {
 			dst = g.returned.append(dst)
 		}
 	}
+	if flags&sectionReopened != 0 {
+		for _, g := range m.groups {
+			if !g.hasReopened() {
+				dst = append(dst, 0)
+				continue
+			}
+			dst = g.reopened.append(binary.AppendUvarint(dst, g.reopened.floor+1), m.end)
+		}
+	}
 	return dst
 }
 
@@ -159,6 +172,15 @@ func (m *Machine) decodeSections(d *wire.Decoder) {
 	if flags&sectionReturned != 0 && !d.Bad {
 		for _, g := range m.groups {
 			g.decodeReturned(d, m.end)
+		}
+	}
+	if flags&sectionReopened != 0 && !d.Bad {
+		for _, g := range m.groups {
+			if floor := d.Limited(m.end + 1); floor > 0 {
+				g.reopened = &settledOffsets{floor: floor - 1}
+				g.reopened.decode(d, m)
+				d.Check(g.hasReopened())
+			}
 		}
 	}
 	d.Check(flags == m.sections())

@@ -14,7 +14,7 @@ func usesUnknownEncoding(command []byte) bool {
 	switch command[1] {
 	case kindAppend:
 		d.Byte() // all flags in this byte are defined
-		return d.Byte() != 0
+		return d.Byte()&^batchDisplaces != 0
 	case kindConfigure:
 		return Retention(d.Byte()) > RetainLog || OverflowPolicy(d.Byte()) > DropOldest || DispatchMode(d.Byte()) > Random ||
 			d.Byte()&^(settingDeadLetters|settingPaused) != 0
@@ -38,6 +38,9 @@ func usesUnknownEncoding(command []byte) bool {
 	case kindSeek:
 		d.Bytes()
 		unknown = hasUnknownStart(&d)
+	case kindDropUnmatched:
+		d.Uvarint()
+		unknown = d.Byte() > 1
 	case kindPurge:
 		d.Uvarint()
 	case kindClaim, kindFinalClaim:

@@ -8,7 +8,7 @@ import (
 // ErrUnknown stops a replica, so it must cover every extension of a command and no invalid input.
 func TestExtendedCommandsAreUnknown(t *testing.T) {
 	for name, command := range map[string][]byte{
-		"batch reserved byte": append([]byte{commandVersion, kindAppend, 0, 1}, make([]byte, 32)...),
+		"batch reserved byte": append([]byte{commandVersion, kindAppend, 0, 2}, make([]byte, 32)...),
 		"settle cause":        {commandVersion, kindSettle, 0, 1, 1, byte(causes), 1, 0, 1},
 		"settle field":        {commandVersion, kindSettle, 0, 1, 1, 0, 1, 0, 1, 7},
 		"group type":          {commandVersion, kindCreateGroup, 2, 1, 'g', 0, 0, 0},
