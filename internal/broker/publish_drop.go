@@ -50,6 +50,8 @@ func (w *Worker) ReportQueueFailure(to AckTarget, r PublishResult, queue string)
 		return
 	}
 	e := drop.Event{Reason: drop.StorageError, To: drop.Queue(queue), Topic: queues.Prefix + queue, Detail: reasonOf(r.Answer)}
+	// Only the publisher of an outbox message has been told that it is safe.
+	e.Holder, e.IsUnacknowledged = queue, to.relay == nil || to.relay.s == nil
 	switch r.Answer {
 	case RefusedWith(partition.ErrFull).Answer:
 		e.Reason = drop.QueueOverflow

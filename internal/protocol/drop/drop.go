@@ -36,6 +36,11 @@ type Event struct {
 	// error.
 	Detail string
 
+	// Holder names what has held the messages, for a Loss. It defaults to To.
+	Holder string
+	// IsLoss makes the drop a Loss whatever its reason. IsUnacknowledged says that no publisher has
+	// been told that the messages are safe, so that the drop is no Loss.
+	IsLoss, IsUnacknowledged bool
 	// Source is passed to the Observer unchanged. The broker sets it to the worker and the client
 	// that were involved in the drop. Other callers leave it zero.
 	Source BrokerContext
@@ -89,6 +94,7 @@ type Observer interface {
 // Reporter counts the drops of one node. Its methods are safe for concurrent use.
 type Reporter struct {
 	observer Observer
+	losses   lossTally
 	counts   [Reasons]struct {
 		atomic.Uint64
 		_ [56]byte // one cache line for each reason
@@ -107,6 +113,9 @@ func (r *Reporter) Report(e Event) {
 	}
 	e.Count = max(e.Count, 1)
 	r.counts[e.Reason].Add(uint64(e.Count))
+	if e.isLoss() {
+		r.RecordLoss(e.loss())
+	}
 	if r.observer != nil {
 		r.observer.ObserveDrop(e)
 	}
