@@ -146,7 +146,7 @@ func (ev *Events) wantedEventTopic(w *Worker, t tenant.ID, kind, name, what stri
 	if !e.setName(t, message.EventPrefix, kind, name, what) {
 		return nil
 	}
-	wanted := e.hasLocalSubscribers(w.b) || w.peers != nil && w.peers.HasSubscribers(e.name)
+	wanted := w.HasSubscribers(e.name, anyGroup)
 	if !wanted && w.queues != nil {
 		e.probe.Topic = e.name
 		capture, _ := w.queues.Capture(&e.probe, w.queues.MatchBacklogs(&e.probe, nil), queues.Publisher{}, nil)

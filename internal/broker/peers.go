@@ -159,8 +159,8 @@ type Peers interface {
 // WorkerPeers sends one worker's messages to the other nodes. Only that worker may call its
 // methods.
 type WorkerPeers interface {
-	// HasSubscribers reports whether a subscription on another node matches the topic.
-	HasSubscribers(topic []byte) bool
+	// HasSubscribers is like Worker.HasSubscribers, for the subscriptions on other nodes.
+	HasSubscribers(topic []byte, counts func(SharedGroupKey) bool) bool
 	// MatchShards returns a bit mask of the session shards that may have a matching filter.
 	MatchShards(topic []byte) uint64
 	// CheckPeers returns an error if another node would have to store the QoS 1 or 2 message m, and

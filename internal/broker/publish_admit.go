@@ -1,6 +1,8 @@
 package broker
 
 import (
+	"slices"
+
 	"github.com/millrace-mq/millrace/internal/protocol/retained"
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 )
@@ -41,6 +43,20 @@ func (p *Publication) admit(publisher *Client, capture QueueCapture) error {
 	}
 	return nil
 }
+
+// HasSubscribers reports whether a subscription on any node matches a topic name. A shared
+// subscription counts only if counts returns true for its group.
+func (w *Worker) HasSubscribers(name []byte, counts func(SharedGroupKey) bool) bool {
+	matches := &w.events.to
+	w.b.router.Match(name, matches)
+	defer matches.Reset()
+	return len(matches.Sets) > 0 ||
+		slices.ContainsFunc(matches.Groups, func(g *SharedGroup) bool { return counts(SharedGroupKey{g.Name, g.Filter}) }) ||
+		w.peers != nil && w.peers.HasSubscribers(name, counts)
+}
+
+// anyGroup is an argument of HasSubscribers.
+func anyGroup(SharedGroupKey) bool { return true }
 
 // matchesPersistent reports whether a persistent session on this node may have to keep the message.
 // Without a session store, it cannot identify persistent sessions, so any matching subscription

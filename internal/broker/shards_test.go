@@ -206,7 +206,7 @@ func (noWorkerPeers) Forward(_ *Publication, groups []*SharedGroup) (int, []*Sha
 func (noWorkerPeers) CountMembersWithRoom([]byte, SharedGroupKey) int       { return 0 }
 func (noWorkerPeers) ForwardToMember(*Publication, SharedGroupKey)          {}
 func (noWorkerPeers) RequestTakeover(string, string, bool, func(bool)) bool { return false }
-func (noWorkerPeers) HasSubscribers([]byte) bool                            { return false }
+func (noWorkerPeers) HasSubscribers([]byte, func(SharedGroupKey) bool) bool { return false }
 func (noWorkerPeers) Pace()                                                 {}
 func (noWorkerPeers) WhenKnown(func()) bool                                 { return false }
 func (noWorkerPeers) EndTurn()                                              {}

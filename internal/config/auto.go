@@ -21,3 +21,15 @@ func (f schemaField) allowsAuto() bool { return f.tag.Get("auto") != "" }
 
 // isAuto reports whether the setting's value is Auto.
 func (f schemaField) isAuto() bool { return f.value.CanInt() && f.value.Int() == Auto }
+
+// FindAuto returns the first key whose value is Auto, or an overflow policy of that name. It
+// returns "" if there is none.
+func (d Document) FindAuto() (first string) {
+	for key, f := range d.listFields() {
+		isAuto := f.isAuto() || f.key == "overflow" && f.value.String() == autoText
+		if isAuto && d[key] != "" && (first == "" || key < first) {
+			first = key
+		}
+	}
+	return first
+}

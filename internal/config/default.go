@@ -41,8 +41,8 @@ func Default() *Config {
 			MaxQueuedBytes:       Auto,
 			MaxGroupBacklogs:     10_000,
 			GroupAckTimeout:      30 * time.Minute,
-			GroupBacklogExpiry:   5 * time.Minute,
-			MaxGroupBacklogBytes: 256 * MiB,
+			GroupBacklogExpiry:   Auto,
+			MaxGroupBacklogBytes: Auto,
 			QueueOverflow:        DropOldest,
 			MaxOutboundBuffer:    4 * MiB,
 			TopicAliasMaximum:    32,
@@ -76,8 +76,8 @@ func Default() *Config {
 		Queues: Queues{
 			AutoCreate: "auto", MaxQueues: 10_000, MaxPartitions: 100_000, MaxUnsynced: 16 * MiB, ReadCache: 64 * MiB,
 			Defaults: Queue{
-				Partitions: 1, ReplicaSync: "quorum", Retention: "work", Overflow: "reject",
-				Prefetch: 10, GroupExpiry: 7 * 24 * time.Hour, GroupPrefetch: []string{}, Lease: 30 * time.Second, MaxDeliveries: 5, Backoff: time.Second, MaxBackoff: time.Minute,
+				Partitions: 1, ReplicaSync: "quorum", Retention: "work", MaxBytes: Auto, Overflow: "reject",
+				Prefetch: 10, GroupExpiry: Auto, GroupPrefetch: []string{}, Lease: 30 * time.Second, MaxDeliveries: 5, Backoff: time.Second, MaxBackoff: time.Minute,
 				Dispatch: "shared", DedupWindow: 5 * time.Minute, MaxMessageSize: 1 * MiB, Capture: []string{},
 			},
 			Declared: map[string]Queue{},
@@ -101,7 +101,7 @@ const maxRecordSize = 4 * KiB
 func DefaultConnector() Connector {
 	return Connector{
 		Out: []string{}, In: []string{}, LiveOnly: []string{}, Headers: []string{}, HeaderFiles: []string{},
-		Version: "5", Partitions: 1, MaxBytes: 10 * GiB, Overflow: "drop_oldest", Retained: true, Timeout: 10 * time.Second, KeepWritten: time.Hour,
+		Version: "5", Partitions: 1, MaxBytes: Auto, Overflow: "auto", Retained: true, Timeout: 10 * time.Second, KeepWritten: time.Hour,
 	}
 }
 

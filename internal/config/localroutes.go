@@ -64,13 +64,7 @@ func hasTenantWildcard(filter string) bool {
 // checkLocalLoops reports the loops of local routes that the settings alone reveal. Loops that
 // depend on payloads or on remote brokers are detected as messages pass; see message.RouteProperty.
 func (c *Config) checkLocalLoops(ps *errorCollector) {
-	f := loopFinder{routes: map[string][]ConnectorRoute{}, connectors: c.Connectors, seen: map[string]bool{}}
-	for name, k := range c.Connectors {
-		if k.Local() || k.Bridge() && k.Version == "3.1.1" && k.LoopingRoute() == "" {
-			f.routes[name] = k.OutRoutes()
-		}
-	}
-	f.names = slices.Sorted(maps.Keys(f.routes))
+	f := c.newLoopFinder()
 	for _, name := range f.names {
 		k := c.Connectors[name]
 		if !k.Local() {
@@ -82,11 +76,32 @@ func (c *Config) checkLocalLoops(ps *errorCollector) {
 				return
 			}
 		}
-		if f.waitsFor(name, name, map[string]bool{}) {
+		if f.waitsFor(name, name, map[string]bool{}, "reject") {
 			ps.add("connectors."+name+".overflow", "the routes publish to topics that return to this connector's backlog, so with 'reject' a full backlog could never drain; "+
 				"use drop_oldest, or move each step to its own connector")
 		}
 	}
+}
+
+// ConnectorOverflow returns the overflow setting of the named connector's queue.
+func (c *Config) ConnectorOverflow(name string) string {
+	k := c.Connectors[name]
+	// A backlog that receives its own output could never drain if it rejected messages.
+	if k.Overflow == autoText && (k.MaxBytes != Auto || k.Local() && c.newLoopFinder().waitsFor(name, name, map[string]bool{}, "reject", autoText)) {
+		return "drop_oldest"
+	}
+	return k.Overflow
+}
+
+func (c *Config) newLoopFinder() *loopFinder {
+	f := &loopFinder{routes: map[string][]ConnectorRoute{}, connectors: c.Connectors, seen: map[string]bool{}}
+	for name, k := range c.Connectors {
+		if k.Local() || k.Bridge() && k.Version == "3.1.1" && k.LoopingRoute() == "" {
+			f.routes[name] = k.OutRoutes()
+		}
+	}
+	f.names = slices.Sorted(maps.Keys(f.routes))
+	return f
 }
 
 // loopFinder follows sample topics through local routes, and through bridges that cannot detect
@@ -141,8 +156,9 @@ func applyFirstRoute(routes []ConnectorRoute, name string) (*ConnectorRoute, str
 }
 
 // waitsFor reports whether the local connector from may have to wait for room in the backlog of the
-// connector to, directly or through other local connectors.
-func (f *loopFinder) waitsFor(from, to string, visited map[string]bool) bool {
+// connector to, directly or through other local connectors. rejecting lists the values of overflow
+// that can cause a wait.
+func (f *loopFinder) waitsFor(from, to string, visited map[string]bool, rejecting ...string) bool {
 	visited[from] = true
 	for _, name := range f.names {
 		isFed := slices.ContainsFunc(f.routes[from], func(r ConnectorRoute) bool {
@@ -150,7 +166,7 @@ func (f *loopFinder) waitsFor(from, to string, visited map[string]bool) bool {
 				return FiltersOverlap(r.Topic, next.Filter) || r.Else != "" && FiltersOverlap(r.Else, next.Filter)
 			})
 		})
-		if k := f.connectors[name]; isFed && k.Local() && k.Overflow == "reject" && (name == to || !visited[name] && f.waitsFor(name, to, visited)) {
+		if k := f.connectors[name]; isFed && k.Local() && slices.Contains(rejecting, k.Overflow) && (name == to || !visited[name] && f.waitsFor(name, to, visited, rejecting...)) {
 			return true
 		}
 	}

@@ -36,7 +36,7 @@ func QueueSettings() []QueueSetting {
 
 // help returns a one-line description of the setting. The description starts with the first
 // sentence of the field comment. It continues with either the accepted values or the comment's
-// sentence about the value 0, which begins with "0: ".
+// sentences about the values 0 and auto, which begin with "0: " and "auto: ".
 func (f schemaField) help() string {
 	sentences := strings.Split(strings.TrimSuffix(f.doc, "."), ". ")
 	help := strings.ToLower(sentences[0][:1]) + sentences[0][1:]
@@ -45,7 +45,7 @@ func (f schemaField) help() string {
 		return what + ": " + f.accepted()
 	}
 	for _, s := range sentences[1:] {
-		if strings.HasPrefix(s, "0: ") {
+		if strings.HasPrefix(s, "0: ") || strings.HasPrefix(s, "auto: ") {
 			help += "; " + s
 		}
 	}
@@ -112,7 +112,7 @@ func (q *Queue) ForDeadLetters() Queue {
 	d.MinISR = q.MinISR
 	d.ReplicaSync = q.ReplicaSync
 	d.MaxMessageSize = q.MaxMessageSize
-	if q.MaxBytes > 0 {
+	if d.MaxBytes = q.MaxBytes; q.MaxBytes > 0 {
 		// Dead letters accumulate for longer than the queue's own messages, so a small max_bytes of
 		// the queue must not cause them to be rejected.
 		d.MaxBytes = max(q.MaxBytes, 16*MiB)
@@ -138,6 +138,10 @@ func (q *Queue) Check() error {
 	q.check(ps, "")
 	return ps.err()
 }
+
+// MaxBytesAutoKey is the JSON key that marks a max_bytes of 0 as auto. The size thus stays a
+// number.
+const MaxBytesAutoKey = "max_bytes_auto"
 
 // MarshalJSON encodes the settings as an object, with durations as strings and sizes in bytes. A
 // setting that was added after feature level 0 (see queueSettingLevels) is omitted if its value is
@@ -167,6 +171,8 @@ func (q *Queue) marshalFields(include func(schemaField) bool) ([]byte, error) {
 		switch {
 		case f.value.Type() == typeDuration:
 			value = format(f.value)
+		case f.isAuto():
+			value, b = 0, fmt.Appendf(b, "%q:true,", MaxBytesAutoKey)
 		case f.value.Kind() == reflect.Slice && f.value.IsNil():
 			value = []string{}
 		}
@@ -196,6 +202,15 @@ func (q *Queue) UnmarshalJSON(b []byte) error {
 		}
 		if err := f.fromJSON(raw); err != nil {
 			return fmt.Errorf("%s: %w", f.key, err)
+		}
+	}
+	if raw, ok := given[MaxBytesAutoKey]; ok {
+		var isAuto bool
+		if delete(given, MaxBytesAutoKey); json.Unmarshal(raw, &isAuto) != nil {
+			return fmt.Errorf("%s: invalid value %s (accepted: true, false)", MaxBytesAutoKey, raw)
+		}
+		if q.MaxBytes = Or(q.MaxBytes, 0); isAuto && q.MaxBytes == 0 {
+			q.MaxBytes = Auto
 		}
 	}
 	for key := range given {

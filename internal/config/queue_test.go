@@ -41,7 +41,7 @@ func TestQueueSet(t *testing.T) {
 	var q Queue
 	for _, x := range [][3]string{
 		{"capture", "a/#", ""}, {"capture", "b", ""}, {"max_age", "30d", ""}, {"max_bytes", "10GiB", ""},
-		{"max_age", "5x", `"5x" is not a valid duration`}, {"overflow", "burst", "(accepted: reject, drop_oldest)"}, {"partitions", "0", "out of range"}, {"leese", "1s", "closest match: lease"},
+		{"max_age", "5x", `"5x" is not a valid duration`}, {"overflow", "burst", "(accepted: reject, drop_oldest, auto)"}, {"partitions", "0", "out of range"}, {"leese", "1s", "closest match: lease"},
 	} {
 		if err := q.Set(x[0], x[1]); (err == nil) != (x[2] == "") || err != nil && !strings.Contains(err.Error(), x[2]) {
 			t.Errorf("%s %s: %v, want %q", x[0], x[1], err, x[2])

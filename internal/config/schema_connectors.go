@@ -120,8 +120,9 @@ type Connector struct {
 	// topic, level:N for the Nth topic level, or property:NAME for a user property. Empty: topic.
 	PartitionKey string `yaml:"partition_key" label:"Partition key" help:"Messages with the same key stay in order. By default, the topic." example:"level:2"`
 
-	// Maximum size of the outbound backlog. See overflow.
-	MaxBytes Size `yaml:"max_bytes" min:"1MiB" max:"1024TiB" label:"Backlog size limit" help:"Maximum size of the messages that are not sent yet." example:"1GiB"`
+	// Maximum size of the outbound backlog. See overflow. auto: the backlog may grow while it is
+	// smaller than the free disk space.
+	MaxBytes Size `yaml:"max_bytes" min:"1MiB" max:"1024TiB" auto:"yes" label:"Backlog size limit" help:"Maximum size of the messages that are not sent yet. auto follows the free disk space." example:"1GiB"`
 
 	// Maximum age of a message in the backlog before it is dropped. 0: no limit.
 	MaxAge time.Duration `yaml:"max_age" min:"0" max:"876000h" label:"Backlog age limit" help:"Older messages are dropped. 0 means no limit." example:"24h"`
@@ -132,8 +133,9 @@ type Connector struct {
 	KeepWritten time.Duration `yaml:"keep_written" min:"0" max:"8760h" label:"Retention of written messages" help:"Lets the connector rewrite rows that the database loses." example:"6h"`
 
 	// Action when the backlog reaches max_bytes: drop the oldest messages (drop_oldest), or reject
-	// local publishes with Quota exceeded (0x97) (reject).
-	Overflow string `yaml:"overflow" one:"drop_oldest|reject" label:"Full backlog" help:"Drop the oldest messages, or reject new publishes."`
+	// local publishes with Quota exceeded (0x97) (reject). auto: reject a message unless it has
+	// another receiver; with an explicit max_bytes, drop the oldest messages.
+	Overflow string `yaml:"overflow" one:"auto|drop_oldest|reject" label:"Full backlog" help:"Drop the oldest messages, or reject new publishes. auto rejects those without another receiver."`
 
 	// Whether existing retained messages are forwarded when the connector is created. A bridge also
 	// resends them after a change of url or out, and when the remote broker has lost its session.

@@ -138,13 +138,15 @@ type Limits struct {
 	MaxGroupBacklogs int `yaml:"max_group_backlogs" min:"0" max:"1000000" reload:"yes"`
 
 	// How long the backlog of a shared subscription group outlives the group's last subscription.
-	// It keeps receiving messages meanwhile, so that a worker can restart with a new session. 0: it
-	// is deleted at once, as in MQTT 5.0, section 4.8.2.
-	GroupBacklogExpiry time.Duration `yaml:"group_backlog_expiry" min:"0" max:"8760h" reload:"yes"`
+	// It keeps receiving messages meanwhile, so that a worker can restart with a new session. auto:
+	// it is deleted after a week, and only if disk space is short. 0: it is deleted at once, as in
+	// MQTT 5.0, section 4.8.2.
+	GroupBacklogExpiry time.Duration `yaml:"group_backlog_expiry" min:"0" max:"8760h" auto:"yes" reload:"yes"`
 
 	// Maximum size of the backlog of one shared subscription group, on disk. Above it, the oldest
-	// messages are dropped and counted. 0: no limit.
-	MaxGroupBacklogBytes Size `yaml:"max_group_backlog_bytes" min:"0" max:"1024TiB" reload:"yes"`
+	// messages are dropped and counted. auto: the backlog may grow while it is smaller than the
+	// free disk space, and then rejects the messages that have no other receiver. 0: no limit.
+	MaxGroupBacklogBytes Size `yaml:"max_group_backlog_bytes" min:"0" max:"1024TiB" auto:"yes" reload:"yes"`
 
 	// Maximum number of messages in that backlog, including those in flight. 0: no limit.
 	MaxGroupBacklogMessages int `yaml:"max_group_backlog_messages" min:"0" max:"1000000000" reload:"yes"`

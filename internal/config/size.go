@@ -76,6 +76,9 @@ func (s Size) Rounded() string {
 
 const day = 24 * time.Hour
 
+// Week is the duration 7d.
+const Week = 7 * day
+
 // ParseDuration is like time.ParseDuration, but also accepts the unit d (24 hours) and rejects
 // negative durations and a leading +.
 func ParseDuration(s string) (time.Duration, error) {

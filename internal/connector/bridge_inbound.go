@@ -539,7 +539,7 @@ func (c *connector) storeRefused(ctx context.Context, of *queues.Partition, m *p
 	if q == nil {
 		var err error
 		s := of.Queue().Settings().ForDeadLetters()
-		s.Overflow = c.o.Overflow
+		s.Overflow = of.Queue().Settings().Overflow
 		if q, err = c.set.o.Queues.Create(ctx, name, s); err != nil {
 			return fmt.Errorf("queue %s: %w", name, err)
 		}

@@ -364,7 +364,7 @@ func (n *Node) announceNode(name, what string) {
 
 func (n *Node) storageOptions(cfg *config.Config, o *options) *storage.Options {
 	return &storage.Options{
-		Pacer: n.pacer,
+		Pacer: n.pacer, MemoryLimit: n.memory,
 		Options: membership.Options{
 			Config: cfg, Log: n.log, Clock: n.poller.Clock(), Network: o.network, Step: n.starting.setStep, Halt: n.starting.halt, AwaitDisconnected: n.awaitDisconnected,
 			HasSettings: len(n.own.Load().Settings) > 0, CheckSettings: n.checkBeforeJoin,

@@ -65,11 +65,12 @@ type roomResponse struct {
 	Leads, DiskFull, TooFewInSync bool
 	Index                         uint64
 	Room                          partition.Room
+	Share                         ShareState
 }
 
 // CheckRoom returns nil if the partition can store m now, according to this node's view. Otherwise
 // it returns partition.ErrTooLarge, partition.ErrFull or an error from package replog. It does not
-// block and does not reserve capacity.
+// block and does not reserve capacity. The caller must also check Partition.Share.
 func (p *Partition) CheckRoom(m *partition.Message, now int64) error {
 	if int64(m.Size()) > p.queue.MaxMessage() {
 		return partition.ErrTooLarge
@@ -303,6 +304,7 @@ func (p *Partition) queryRoom() {
 		return
 	}
 	p.setRoom(r.Index, r.Room)
+	p.noteLeaderShare(r.Share, r.Index)
 	switch {
 	case r.DiskFull:
 		a.refusal.Store(&replog.ErrFull)
@@ -336,6 +338,7 @@ func (p *Partition) reportRoom() roomResponse {
 	p.mu.Lock()
 	log, r := p.log, roomResponse{Leads: true, Index: p.mu.machine.Applied(), Room: p.mu.machine.Room()}
 	p.mu.Unlock()
+	r.Share = p.Share(p.set.clock.Now())
 	if log != nil {
 		err := log.CheckWritable()
 		r.DiskFull, r.TooFewInSync = errors.Is(err, replog.ErrFull), errors.Is(err, replog.ErrTooFewInSync)

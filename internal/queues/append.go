@@ -79,8 +79,18 @@ func (p *Partition) DropBefore(ctx context.Context, index uint64) error {
 	if n == 0 {
 		return nil
 	}
+	return p.dropBelow(ctx, start+uint64(n))
+}
+
+// DropOlderHalf is like DropBefore for the older half of the messages.
+func (p *Partition) DropOlderHalf(ctx context.Context) error {
+	s := p.LocalStatus()
+	return p.dropBelow(ctx, s.End-(s.End-s.Start)/2)
+}
+
+func (p *Partition) dropBelow(ctx context.Context, offset uint64) error {
 	ended := make(replicas.OutcomeChannel, 1)
-	if err := p.log.Propose(partition.AppendPurge(nil, start+uint64(n)), true, ended); err != nil {
+	if err := p.log.Propose(partition.AppendPurge(nil, offset), true, ended); err != nil {
 		return err
 	}
 	return ended.Wait(ctx)

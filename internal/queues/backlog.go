@@ -255,18 +255,37 @@ func (qs *Set) reviewBacklogs(ctx context.Context, names []string) {
 	var changing sync.WaitGroup
 	defer changing.Wait()
 	expiry := table.Configuration.Backlogs.Expiry
+	hasGivenWay := false
 	for i, name := range names {
 		if change := qs.planBacklogChange(table.FindQueue(name), counts[i], expiry); change != nil {
-			// After a failure, the backlog is in use again or the next review repeats the change.
-			changing.Go(func() { _ = qs.o.Replicas.ChangeAndAwait(ctx, change) })
+			if end := change.EndBacklog; end != nil && end.AbandonedAt == 0 && expiry == config.Auto {
+				if hasGivenWay { // the previous one may free enough space
+					continue
+				}
+				hasGivenWay = true
+			}
+			changing.Go(func() { qs.commitReview(ctx, name, change, expiry) })
 		} else if q := qs.find(name); q != nil && counts[i] > 0 && !holdsDeadLetters(name) {
 			q.Partitions[0].dropUnwanted(counts[i], expiry)
 		}
 	}
 }
 
+// commitReview commits a change from planBacklogChange. After a failure, the backlog is in use
+// again or the next review repeats the change.
+func (qs *Set) commitReview(ctx context.Context, name string, change *catalog.Change, expiry int64) {
+	var depth uint64
+	// An expiry of 0 asks for the messages to end with the last subscription.
+	if q, end := qs.find(name), change.EndBacklog; q != nil && end != nil && end.AbandonedAt == 0 && expiry != 0 {
+		depth = q.Partitions[0].Status().Depth
+	}
+	if qs.o.Replicas.ChangeAndAwait(ctx, change) == nil && depth > 0 {
+		qs.o.Drops.RecordLoss(drop.Loss{Holder: name, Count: depth, Cause: "the backlog was deleted, because the group had no subscriber; see limits.group_backlog_expiry"})
+	}
+}
+
 // planBacklogChange returns the change that begins, cancels or completes the expiry of a backlog,
-// or nil. expiry is in milliseconds.
+// or nil. expiry is catalog.BacklogPolicy.Expiry.
 func (qs *Set) planBacklogChange(r *catalog.QueueRecord, subscribers int, expiry int64) *catalog.Change {
 	end, now := &catalog.EndBacklog{Name: r.Name, ID: r.ID, Joins: r.Joins}, qs.clock.Now()
 	switch {
@@ -279,10 +298,10 @@ func (qs *Set) planBacklogChange(r *catalog.QueueRecord, subscribers int, expiry
 	case expiry == 0:
 	case r.AbandonedAt == 0:
 		end.AbandonedAt = now
-	// The expiry counts from this node's start at the earliest, because no member could reconnect
-	// during an outage.
-	case now < max(r.AbandonedAt, qs.startedAt)+expiry:
-		return nil
+	default:
+		if at := qs.BacklogExpiry(r.Name); at == 0 || now < at {
+			return nil
+		}
 	}
 	return &catalog.Change{EndBacklog: end}
 }
@@ -301,17 +320,52 @@ func (qs *Set) DeleteBacklog(ctx context.Context, q *Queue) error {
 	if r == nil || r.ID != q.ID {
 		return nil
 	}
+	return qs.endBacklog(ctx, r)
+}
+
+func (qs *Set) endBacklog(ctx context.Context, r *catalog.QueueRecord) error {
 	return qs.o.Replicas.ChangeAndAwait(ctx, &catalog.Change{EndBacklog: &catalog.EndBacklog{Name: r.Name, ID: r.ID, Joins: r.Joins}})
 }
 
+// ErrHasSubscribers means that a backlog cannot be deleted, because its group may still use it.
+var ErrHasSubscribers = errors.New("the group has subscribers, or a node that may have some is unreachable; " +
+	"unsubscribe them or delete their sessions first, also those that are offline")
+
+// DeleteUnusedBacklog is like DeleteBacklog, but fails with ErrHasSubscribers if the group has any.
+func (qs *Set) DeleteUnusedBacklog(ctx context.Context, q *Queue) error {
+	r := qs.o.Replicas.Table().FindQueue(q.Name) // before the count; see reviewBacklogs
+	if r == nil || r.ID != q.ID {
+		return nil
+	}
+	if counts, isComplete := qs.CountMembers([]string{q.Name}); counts[0] > 0 || !isComplete {
+		return ErrHasSubscribers
+	}
+	return qs.endBacklog(ctx, r)
+}
+
 // BacklogExpiry returns the node time at which the named backlog will be deleted unless a client
-// subscribes, or 0.
+// subscribes, or 0. No member could reconnect during an outage, so a node first waits for them.
 func (qs *Set) BacklogExpiry(name string) int64 {
-	table := qs.o.Replicas.Table()
-	if r := table.FindQueue(name); r != nil && r.AbandonedAt != 0 {
-		return max(r.AbandonedAt, qs.startedAt) + table.Configuration.Backlogs.Expiry
+	table, q := qs.o.Replicas.Table(), qs.find(name)
+	switch r, expiry := table.FindQueue(name), table.Configuration.Backlogs.Expiry; {
+	case r == nil || r.AbandonedAt == 0:
+	case expiry != config.Auto:
+		return max(r.AbandonedAt, qs.startedAt) + expiry
+	case q != nil && q.Partitions[0].mustGiveWay(qs.clock.Now()):
+		return max(r.AbandonedAt+unattendedPeriod.Milliseconds(), qs.startedAt+resubscribeGrace.Milliseconds())
 	}
 	return 0
+}
+
+// BacklogLifetime returns the period that ends at BacklogExpiry.
+func (qs *Set) BacklogLifetime() time.Duration {
+	return time.Duration(config.Or(qs.o.Replicas.Table().Configuration.Backlogs.Expiry, unattendedPeriod.Milliseconds())) * time.Millisecond
+}
+
+// IsAbandoned reports whether the named backlog is known to have no subscriber.
+func (qs *Set) IsAbandoned(name string) bool {
+	r := qs.o.Replicas.Table().FindQueue(name)
+	return r != nil && r.AbandonedAt != 0
 }
 
 // OnBacklogDeleted has report called when a backlog that this node leads is deleted with messages.
@@ -327,16 +381,22 @@ func (p *Partition) reportDeletedBacklog() {
 	if n == 0 {
 		return
 	}
-	p.reportDrop(drop.Event{Reason: drop.NoGroupMember, Detail: "the group's last subscription has ended; see limits.group_backlog_expiry"}, n)
+	p.reportDrop(drop.Event{Reason: drop.NoGroupMember, Detail: "the group's backlog was deleted after its last subscription had ended"}, n)
 	p.set.log.Warn("deleted the backlog of a shared subscription group that has no subscriber", "group", p.queue.Name, "messages", n)
 	if report := p.set.backlogs.reportDeletion.Load(); report != nil {
 		(*report)(p.queue.Name, n)
 	}
 }
 
+// maxUnwanted limits the messages that wait for a member who may receive them, if the backlog's
+// expiry is auto. The leader tracks each of them in memory.
+const maxUnwanted = 1 << 20
+
 // dropUnwanted drops the messages that no subscriber may receive, once that has been so for expiry
-// milliseconds. They thus wait for a suitable member as long as they would without any member.
+// milliseconds. They thus wait for a suitable member as long as they would without any member. If
+// expiry is auto, they give way when the backlog nears its share instead.
 func (p *Partition) dropUnwanted(subscribers int, expiry int64) {
+	share, _ := p.queue.ShareUse()
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	d, now := p.mu.dispatcher, p.set.clock.Now()
@@ -344,7 +404,13 @@ func (p *Partition) dropUnwanted(subscribers int, expiry int64) {
 		p.mu.unwantedSince = 0
 		return
 	}
-	if p.mu.unwantedSince = cmp.Or(p.mu.unwantedSince, now); now >= p.mu.unwantedSince+expiry {
+	p.mu.unwantedSince = cmp.Or(p.mu.unwantedSince, now)
+	isDue := now >= p.mu.unwantedSince+expiry
+	if expiry == config.Auto {
+		s, _ := d.Status(catalog.BacklogGroup)
+		isDue = s.Unwanted >= maxUnwanted || share.Used >= 0.9 && p.measureRoom(now).Taken == 0
+	}
+	if isDue {
 		p.mu.unwantedSince = 0
 		d.DropUnwanted(catalog.BacklogGroup)
 		p.Wake()

@@ -274,32 +274,37 @@ func (q *Queue) DeleteCursors(keep func(name string) bool, done func(error)) {
 // queries the leaders. If one is unreachable, it drops nothing and reports replog.ErrNotLeader.
 func (q *Queue) Purge(done func(dropped uint64, err error)) {
 	// A command without an end could be delayed, and would then drop later messages.
-	ends := make([]uint64, len(q.Partitions))
+	q.purge(done, func(s *PartitionStatus) []byte { return partition.AppendPurge(nil, s.End) })
+}
+
+// purge proposes to each partition the command that plan makes from the status of its leader.
+func (q *Queue) purge(done func(dropped uint64, err error), plan func(*PartitionStatus) []byte) {
+	commands := make([][]byte, len(q.Partitions))
 	for i, p := range q.Partitions {
-		var err error
-		ends[i], err = p.endOnLeader()
+		s, err := p.statusOnLeader()
 		if err != nil {
 			done(0, err)
 			return
 		}
+		commands[i] = plan(&s)
 	}
 	a := &allPartitionsProposal{}
 	a.left.Store(int32(len(q.Partitions)))
 	a.done = func(err error) { done(a.sum.Load(), err) }
 	for i, p := range q.Partitions {
-		a.propose(p, partition.AppendPurge(nil, ends[i]))
+		a.propose(p, commands[i])
 	}
 }
 
-// endOnLeader returns the offset after the partition's last message. It waits for an election.
-func (p *Partition) endOnLeader() (uint64, error) {
+// statusOnLeader is like Status, but waits for an election, and fails without a leader.
+func (p *Partition) statusOnLeader() (PartitionStatus, error) {
 	deadline := time.Now().Add(electionTime)
 	for {
 		if s := p.Status(); s.Leads {
-			return s.End, nil
+			return s, nil
 		}
 		if time.Now().After(deadline) || !clock.Sleep(p.set.stopping, leaderPollInterval) {
-			return 0, fmt.Errorf("the leader of partition %d is unreachable; try again: %w", p.Number, replog.ErrNotLeader)
+			return PartitionStatus{}, fmt.Errorf("the leader of partition %d is unreachable; try again: %w", p.Number, replog.ErrNotLeader)
 		}
 	}
 }

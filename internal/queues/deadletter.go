@@ -287,6 +287,7 @@ func (q *Queue) IsOverflowing() bool { return q.overflowing.Load() }
 
 // storeIn stores l in the dead-letter queue q. If q is at its size limit, the overflow setting of
 // the source queue decides: l is dropped and reported, or it stays in the source and is retried.
+// It always stays if q is only at its share of the disk.
 func (l *deadLetter) storeIn(q *Queue) {
 	to, now := q.Partition(l.message.Key), l.p.set.clock.Now()
 	// A partition is also full while it has too many deduplication IDs. That passes, so it is no
@@ -296,11 +297,11 @@ func (l *deadLetter) storeIn(q *Queue) {
 		if err == nil && o.Status == partition.Full {
 			err = partition.ErrFull
 		}
-		if atLimit && errors.Is(err, partition.ErrFull) {
+		if errors.Is(err, partition.ErrFull) && (atLimit || to.Share(now) != ShareOpen) {
 			if !q.overflowing.Swap(true) {
-				l.p.set.log.Error("dead-letter queue is full; redrive or purge it, or raise its limit", l.logFields...)
+				l.p.set.log.Error("dead-letter queue is full; redrive or purge it", l.logFields...)
 			}
-			if l.p.Queue().Settings().Overflow == "drop_oldest" {
+			if atLimit && l.p.Queue().Settings().Overflow == "drop_oldest" {
 				l.discard(q)
 				return
 			}

@@ -40,6 +40,7 @@ func TestRedriveSkipsMessagesOutsideTheFilter(t *testing.T) {
 	r := newRig(t, nil)
 	q := r.use("orders")
 	r.consume(q, partition.GroupSpec{Name: "g"}, 0).Detach(false)
+	r.consume(q, partition.GroupSpec{Name: "other"}, 0).Detach(false) // otherwise m would stay
 	r.store(q, "us", "m")
 	c := r.consume(q, partition.GroupSpec{Name: "g", Filter: "eu"}, 1)
 	r.unsettled(q, "g", 0)

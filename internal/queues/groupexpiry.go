@@ -2,16 +2,19 @@ package queues
 
 import (
 	"log/slog"
+	"slices"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/platform/clock"
+	"github.com/millrace-mq/millrace/internal/protocol/drop"
 	"github.com/millrace-mq/millrace/internal/store/partition"
 )
 
 // A consumer group without subscribers would retain its unsettled messages forever. It is therefore
 // deleted:
 //
-//   - after the queue's group_expiry;
+//   - after the queue's group_expiry or, if that is auto, when space is short (see giveway.go);
 //   - immediately, if it has never settled a message, and it either keeps the queue full with its
 //     backlog or prevents the creation of another group. Such a group usually comes from a mistyped
 //     name or from a client that subscribed only briefly.
@@ -32,7 +35,7 @@ func (q *Queue) Expires(g *partition.GroupInfo) (at int64, ok bool) {
 	if q.set.IsClustered() { // the group may have subscribers on other nodes
 		return 0, false
 	}
-	return q.expires(g, q.localExpiryInfo(g.Name))
+	return q.MayExpire(g)
 }
 
 // groupExpiryInfo describes the subscribers of a consumer group on one node. It is used to decide
@@ -51,7 +54,7 @@ func (q *Queue) localExpiryInfo(group string) groupExpiryInfo {
 // expires returns the time at which consumer group g expires. It considers only the subscribers on
 // the node that f describes. ok is false if the group does not expire.
 func (q *Queue) expires(g *partition.GroupInfo, f groupExpiryInfo) (at int64, ok bool) {
-	expiry := q.Settings().GroupExpiry.Milliseconds()
+	expiry := q.GroupExpiry().Milliseconds()
 	switch {
 	case expiry == 0 || g.Stream || f.Now || q.IsDeleted():
 		return 0, false
@@ -59,6 +62,20 @@ func (q *Queue) expires(g *partition.GroupInfo, f groupExpiryInfo) (at int64, ok
 		return f.Since + expiry, true
 	}
 	return max(g.Active+expiry, f.Began+min(expiry, resubscribeGrace.Milliseconds())), true
+}
+
+// MayExpire is like Expires, but ignores any subscribers on other nodes.
+func (q *Queue) MayExpire(g *partition.GroupInfo) (at int64, ok bool) {
+	return q.expires(g, q.localExpiryInfo(g.Name))
+}
+
+// GroupExpiry returns the expiry of the queue's consumer groups that applies now, or 0 for none.
+func (q *Queue) GroupExpiry() time.Duration {
+	expiry := q.Settings().GroupExpiry
+	if expiry == config.Auto && q.Partitions[0].mustGiveWay(q.set.clock.Now()) {
+		return unattendedPeriod
+	}
+	return config.Or(expiry, 0)
 }
 
 // expiredEverywhere reports whether the named group has expired on every node. It blocks while it
@@ -101,7 +118,7 @@ func (qs *Set) expireGroups() {
 		}
 		soon(qs.Policy().Defaults.GroupExpiry) // covers queues that are created during the pause
 		for _, q := range qs.Queues() {
-			if expiry := q.Settings().GroupExpiry; expiry > 0 {
+			if expiry := q.GroupExpiry(); expiry > 0 {
 				soon(expiry)
 				q.expireGroups(qs.clock.Now())
 			}
@@ -119,7 +136,7 @@ func (q *Queue) expireGroups(now int64) {
 		return
 	}
 	over := func(g *partition.GroupInfo) bool {
-		at, ok := q.expires(g, q.localExpiryInfo(g.Name))
+		at, ok := q.MayExpire(g)
 		return ok && at <= now
 	}
 	for _, g := range first.groups() {
@@ -133,6 +150,9 @@ func (q *Queue) expireGroups(now int64) {
 		}
 		if !shared || q.expiredEverywhere(g.Name, now) {
 			q.deleteUnusedGroup(g.Name, "deleted an expired consumer group that had no members")
+			if q.Settings().GroupExpiry == config.Auto {
+				return // this one may free enough space
+			}
 		}
 	}
 }
@@ -144,6 +164,7 @@ func (q *Queue) deleteUnusedGroup(name, why string) {
 		return
 	}
 	left := q.groupTotals(name).Unsettled
+	isLast := !slices.ContainsFunc(q.Partitions[0].groups(), func(g partition.GroupInfo) bool { return !g.Stream && g.Name != name })
 	log := q.set.log
 	q.DeleteGroup(name, func(err error) {
 		q.set.subscribers.finishDelete(q.Name, name)
@@ -154,6 +175,9 @@ func (q *Queue) deleteUnusedGroup(name, why string) {
 		level := slog.LevelInfo
 		if left > 0 {
 			level = slog.LevelWarn
+		}
+		if left > 0 && !isLast { // the messages of the last group stay for the next one
+			q.set.o.Drops.RecordLoss(drop.Loss{Holder: q.Name, Count: left, Cause: "consumer group " + name + " was deleted, because it had no subscriber"})
 		}
 		log.Log(q.set.stopping, level, why, "queue", q.Name, "group", name, "unsettled", left)
 	})

@@ -16,7 +16,8 @@ var lossEvents = [partition.LossCauses]drop.Event{
 	partition.LostToGroupDeletion: {Reason: drop.QueuePurged, Detail: "a consumer group was deleted or expired"},
 	partition.LostToSeek:          {Reason: drop.QueuePurged, Detail: "a consumer group's position was moved past the messages"},
 	partition.LostUndeliverable:   {Reason: drop.Undeliverable},
-	partition.LostToFilter:        {Reason: drop.QueueFiltered},
+	partition.LostToFilter:        {Reason: drop.QueueFiltered, IsLoss: true},
+	partition.LostToShare:         {Reason: drop.QueueOverflow, Detail: "the oldest messages were removed, because their holder has reached its share of the disk"},
 }
 
 // reportLosses reports the pending messages that the state machine has discarded since the last
@@ -36,7 +37,7 @@ func (p *Partition) reportDrop(e drop.Event, n uint64) {
 		return
 	}
 	e.Count, e.To, e.Topic = int(n), drop.Queue(p.queue.Name), Prefix+p.queue.Name
-	if p.queue.IsBacklog() {
+	if e.Holder = p.queue.Name; p.queue.IsBacklog() {
 		e = describeBacklogLoss(e, p.queue.Name)
 	}
 	p.set.o.Drops.Report(e)
@@ -48,7 +49,7 @@ func describeBacklogLoss(e drop.Event, name string) drop.Event {
 	e.To, e.Topic = drop.SharedGroup(group), filter
 	switch e.Reason {
 	case drop.QueueOverflow:
-		e.Reason = drop.GroupBacklogFull
+		e.Reason, e.IsLoss = drop.GroupBacklogFull, true
 	case drop.QueueExpired:
 		e.Reason = drop.Expired
 	case drop.QueueFiltered:

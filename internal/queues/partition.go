@@ -39,6 +39,7 @@ type Partition struct {
 	hasRefusedLetter atomic.Bool
 
 	admission  admission
+	share      partitionShare
 	lostBirths lostBirths
 
 	mu struct {
@@ -168,6 +169,7 @@ func (p *Partition) Apply(entries []replog.Entry) error {
 	p.mu.tail.evictBefore(p.set.caches, m.Floor())
 	p.reportLosses()
 	p.setRoom(m.Applied(), m.Room())
+	p.updateFootprint()
 	if p.mu.dispatcher != nil && m.SettledBytes() >= max(p.mu.settledBefore+urgentSettledBytes, m.PendingBytes()) {
 		p.mu.settledBefore = m.SettledBytes()
 		p.set.signalWasteful()
@@ -225,6 +227,7 @@ func (p *Partition) Restore(index uint64, data []byte) error {
 	err := p.mu.machine.Restore(index, data)
 	p.set.clock.NotBefore(p.mu.machine.Time())
 	p.setRoom(index, p.mu.machine.Room())
+	p.updateFootprint()
 	if errors.Is(err, partition.ErrNewerSnapshot) {
 		return feature.Unsupported(feature.Base, err)
 	}
@@ -350,6 +353,7 @@ func (p *Partition) close() (lost []*Consumer) {
 		p.reportDrop(drop.Event{Reason: drop.QueuePurged, Detail: "the queue was deleted"}, p.mu.machine.Pending())
 	}
 	p.mu.closed = true
+	p.updateFootprint()
 	p.clearLeaderState()
 	p.dropRemotes() // the remote consumers' own nodes notice the deletion
 	for i := range p.mu.slots {
@@ -404,6 +408,9 @@ func (p *Partition) Admit(command []byte, essential bool) error {
 func (p *Partition) checkBatch(batch []byte) error {
 	if p.queue.settingsPending.Load() {
 		return replog.ErrTooFewInSync
+	}
+	if p.rejectsForShare(batch) {
+		return partition.ErrFull
 	}
 	if s := p.queue.limits.Load(); s.MaxDepth == 0 && s.MaxBytes == 0 {
 		return nil

@@ -9,6 +9,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/internal/store/feature"
 	"github.com/millrace-mq/millrace/internal/store/partition"
 	"github.com/millrace-mq/millrace/mqtt"
 )
@@ -20,6 +21,7 @@ type Queue struct {
 	ID            uint64
 	Partitions    []*Partition
 	set           *Set
+	holder        *holder
 	initialGroups []catalog.ConsumerGroup
 
 	record        *catalog.QueueRecord // latest catalog record; accessed only by reconcile
@@ -51,11 +53,11 @@ type Queue struct {
 
 // storeSettings replaces the queue's settings. It caps the message size so that a message fits in a
 // log command of maxCommand bytes, regardless of the configured limit.
-func (q *Queue) storeSettings(s *catalog.QueueSettings, maxCommand int) {
+func (q *Queue) storeSettings(s *catalog.QueueSettings, level feature.Level, maxCommand int) {
 	q.settings.Store(s)
 	key, _ := config.ParsePartitionKey(s.PartitionKey) // already validated
 	q.key.Store(&key)
-	limits := partitionSettings(s, q.Name)
+	limits := partitionSettings(s, q.Name, level)
 	limit := int64(maxCommand) - commandOverhead
 	if holdsDeadLetters(q.Name) {
 		limit += deadLetterOverhead

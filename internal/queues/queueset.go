@@ -20,6 +20,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/platform/wake"
 	"github.com/millrace-mq/millrace/internal/protocol/drop"
 	"github.com/millrace-mq/millrace/internal/protocol/tenant"
+	"github.com/millrace-mq/millrace/internal/store/feature"
 	"github.com/millrace-mq/millrace/internal/store/partition"
 	"github.com/millrace-mq/millrace/internal/store/wal"
 	"github.com/millrace-mq/millrace/topic"
@@ -53,6 +54,9 @@ type Options struct {
 	// Memory limits the log data that all partitions together cache for consumers, in bytes. Each
 	// reader may exceed it by one chunk. 0 means 64 MiB.
 	Memory int64
+	// IndexMemory is the budget for the offset indexes of all partitions, in bytes, or 0 for none.
+	// It limits the queues whose max_bytes is auto.
+	IndexMemory int64
 	// Readers is the number of concurrent disk reads for consumers. 0 means 4.
 	Readers int
 	// SetQuota, if not nil, is called with the Raft group and the max_bytes of the history queue,
@@ -82,6 +86,12 @@ type Set struct {
 	outdated  chan struct{}   // signaled after Queue.isOutdated is set
 	serials   atomic.Int64
 	startedAt int64 // node time when Open finished loading the catalog
+
+	grown          chan struct{}      // see Grown; capacity 1
+	holders        map[string]*holder // by owner; only reconcile accesses it
+	indexMemory    atomic.Int64       // the sum of holder.memory
+	unmatchedBytes atomic.Int64       // the sum of holder.unmatched
+	level          feature.Level      // that of the last reconcile, which owns the field
 
 	letterBytes       atomic.Int64                  // the sum of Partition.letterBytes
 	letterReserveUsed atomic.Int64                  // bytes; see useLetterReserve
@@ -136,7 +146,7 @@ func Open(ctx context.Context, o Options) (*Set, error) {
 	d := &Set{
 		o: o, log: o.Log, runner: o.Runner, caches: newCacheBudget(o.Memory), clock: o.Clock, opened: map[uint64]*Queue{},
 		logs: o.Replicas.Logs(), peers: o.Replicas.Peers(), changed: o.Replicas.Changed(), wasteful: make(chan struct{}, 1),
-		outdated: make(chan struct{}, 1),
+		outdated: make(chan struct{}, 1), grown: make(chan struct{}, 1), holders: map[string]*holder{},
 	}
 	d.SetPolicy(o.Policy)
 	d.backlogs.router, d.backlogs.wake = topic.NewRouter[Queue](), make(chan struct{}, 1)
@@ -160,6 +170,7 @@ func Open(ctx context.Context, o Options) (*Set, error) {
 	d.running.Go(d.watchCatalog)
 	d.running.Go(d.expireGroups)
 	d.running.Go(d.endBacklogs)
+	d.running.Go(d.yieldUnmatched)
 	if d.peers != nil {
 		d.running.Go(d.expireCursors)
 	}
@@ -308,7 +319,9 @@ func (qs *Set) reconcile(ctx context.Context) error {
 	}
 	records := table.Queues
 	old := *qs.queues.Load()
-	now, fresh, errs := qs.openQueues(records, old)
+	isRaised := table.Level != qs.level
+	qs.level = table.Level
+	now, fresh, errs := qs.openQueues(records, old, isRaised)
 	if err := qs.logs.Begin(); err != nil {
 		return err
 	}
@@ -354,8 +367,9 @@ func (qs *Set) reconcile(ctx context.Context) error {
 }
 
 // openQueues opens the queues in records and returns them in a map, keyed by name. It also returns
-// a list of the queues that are new or still have to apply their settings.
-func (qs *Set) openQueues(records []*catalog.QueueRecord, old map[string]*Queue) (now map[string]*Queue, fresh []*Queue, errs []error) {
+// a list of the queues that are new or still have to apply their settings. isRaised says that the
+// feature level has risen, which can change the settings of every partition.
+func (qs *Set) openQueues(records []*catalog.QueueRecord, old map[string]*Queue, isRaised bool) (now map[string]*Queue, fresh []*Queue, errs []error) {
 	now = make(map[string]*Queue, len(records))
 	for _, r := range records {
 		q := qs.opened[r.ID]
@@ -371,9 +385,9 @@ func (qs *Set) openQueues(records []*catalog.QueueRecord, old map[string]*Queue)
 			errs = append(errs, err)
 		}
 		q.hasTenantData.Store(r.HasTenantData)
-		changed := !isUnchanged && !q.Settings().Equal(&r.Settings)
+		changed := isRaised || !isUnchanged && !q.Settings().Equal(&r.Settings)
 		if changed {
-			q.storeSettings(&r.Settings, qs.logs.MaxCommand())
+			q.storeSettings(&r.Settings, qs.level, qs.logs.MaxCommand())
 			qs.setQuota(r)
 			for _, p := range q.Partitions {
 				p.resizeWindows()
@@ -415,6 +429,7 @@ func (qs *Set) remove(q *Queue) error {
 		}
 	}
 	qs.subscribers.forgetUnused(q.Name)
+	qs.leaveHolder(q)
 	return errors.Join(errs...)
 }
 
@@ -468,13 +483,15 @@ const maxConcurrentOpens = 32
 // openQueue opens the logs of a queue.
 func (qs *Set) openQueue(r *catalog.QueueRecord) (*Queue, error) {
 	q := &Queue{Name: r.Name, ID: r.ID, Partitions: make([]*Partition, len(r.Groups)), set: qs, initialGroups: r.InitialGroups, record: r}
-	q.storeSettings(&r.Settings, qs.logs.MaxCommand())
+	q.holder = qs.findHolder(r)
+	q.storeSettings(&r.Settings, qs.level, qs.logs.MaxCommand())
 	qs.setQuota(r)
 	errs := make([]error, len(r.Groups))
 	var running sync.WaitGroup
 	room := make(chan struct{}, maxConcurrentOpens)
 	for i, group := range r.Groups {
 		q.Partitions[i] = newPartition(qs, q, i, group)
+		q.Partitions[i].share.place.Store(r.Place(i))
 	}
 	for i, p := range q.Partitions {
 		room <- struct{}{}
@@ -501,6 +518,7 @@ func (q *Queue) updatePlacement(r *catalog.QueueRecord) error {
 	q.record = r
 	var errs []error
 	for i, p := range q.Partitions {
+		p.share.place.Store(r.Place(i))
 		if err := p.log.Set(replicationOf(&r.Settings), r.Place(i)); err != nil {
 			errs = append(errs, fmt.Errorf("queue %s: partition %d: %w", r.Name, i, err))
 		}

@@ -64,7 +64,7 @@ func (qs *Set) DefaultsFor(name string) catalog.QueueSettings { return qs.defaul
 // defaultsFor implements DefaultsFor. maxBytes, unless 0, caps the max_bytes of Policy.Defaults.
 func (qs *Set) defaultsFor(name string, maxBytes config.Size) catalog.QueueSettings {
 	s := catalog.QueueSettings{Queue: qs.Policy().Defaults.Clone()}
-	if maxBytes > 0 && (s.MaxBytes == 0 || s.MaxBytes > maxBytes) {
+	if maxBytes > 0 && (s.MaxBytes <= 0 || s.MaxBytes > maxBytes) {
 		s.MaxBytes = maxBytes
 	}
 	source, isDeadLetterQueue := strings.CutSuffix(name, catalog.DeadLetterSuffix)
@@ -124,6 +124,9 @@ func (qs *Set) create(c *catalog.CreateQueue, found bool, done func(*Queue, erro
 	table, policy := qs.o.Replicas.Table(), qs.Policy()
 	c.MaxQueues, c.MaxPartitions = table.LimitFor(name, policy.MaxQueues), table.LimitFor(name, policy.MaxPartitions)
 	c.Unreachable = qs.o.Replicas.UnreachableNodes()
+	if c.Settings = table.Storable(name, c.Settings); c.Inherited != nil {
+		c.Inherited = new(table.Storable(name, *c.Inherited))
+	}
 	propose := func() {
 		qs.o.Replicas.Propose(&catalog.Change{Create: c}, func(id, _ uint64, err error) {
 			if err != nil && !(found && errors.Is(err, catalog.ErrExists)) {
@@ -201,6 +204,7 @@ func (qs *Set) MarkTenantData(ctx context.Context, q *Queue) error {
 
 // alter is like Alter, but does not validate the settings or the replica count.
 func (qs *Set) alter(ctx context.Context, name string, previous *catalog.QueueSettings, s catalog.QueueSettings) error {
+	s = qs.o.Replicas.Table().Storable(name, s)
 	index, err := qs.o.Replicas.CommitChange(ctx, &catalog.Change{Alter: &catalog.AlterQueue{Name: name, Settings: s, Previous: previous}})
 	if err != nil {
 		return err

@@ -19,6 +19,10 @@ type PartitionStatus struct {
 	Dropped      uint64
 	Oldest       int64 // node time of the oldest stored message; 0 if the partition is empty
 	Groups       []GroupStatus
+
+	// Unmatched counts the messages that no consumer group matches.
+	Unmatched, UnmatchedBytes uint64
+
 	// Leader is the leader's node number, and Replicas is the leader's view of the replicas. Both
 	// are zero without a cluster.
 	Leader   uint64
@@ -74,6 +78,7 @@ func (p *Partition) LocalStatus() PartitionStatus {
 		PendingBytes: m.PendingBytes(), Dropped: m.Dropped() + p.mu.droppedLetters,
 	}
 	s.Start, s.End = m.Offsets()
+	s.Unmatched, s.UnmatchedBytes = m.Unmatched()
 	stored := func(offset uint64) int64 {
 		at, _ := m.Locate(offset)
 		return at.Time

@@ -119,14 +119,16 @@ func TestAGroupHasOneFilter(t *testing.T) {
 }
 
 // A group without connected members takes the filter of the next one. It keeps its backlog, and the
-// part that the new filter excludes becomes dead letters.
+// part that the new filter excludes becomes dead letters if another group matches it.
 func TestTheFilterOfAGroupCanChange(t *testing.T) {
 	only5(t, func(e *env) {
 		filter := func(levels string) string { return "$share/g/" + e.topic(levels) }
 		c, s := e.client(), e.client()
 		s.Subscribe(filter("+/created"), 1)
 		s.Unsubscribe(filter("+/created"))
+		e.client().Subscribe("$share/other/"+e.topic("us/#"), 1)
 		put(c, e.topic("eu/created"), "kept")
+		put(c, e.topic("asia/created"), "unmatched")
 		put(c, e.topic("us/created"), "displaced")
 		s.Subscribe(filter("eu/+"), 1)
 		s.Deliver(e.topic("eu/created"), "kept")
@@ -139,6 +141,10 @@ func TestTheFilterOfAGroupCanChange(t *testing.T) {
 		if m := letters.Message(); string(m.Payload) != "displaced" || user(m, "dlq-reason") != "filter_changed" {
 			e.Errorf("the dead letter is %v", m)
 		}
+		settled()
+		asia := e.client()
+		asia.Subscribe("$share/asia/"+e.topic("asia/#"), 1)
+		asia.Deliver(e.topic("asia/created"), "unmatched")
 		s.Unsubscribe(filter("eu/+"))
 		e.subscribeAll(s, []mixed{{text: filter("a"), qos: 1, code: 1}, {text: filter("b"), qos: 1, code: 0x8F}})
 		put(c, e.topic("a"), "last")

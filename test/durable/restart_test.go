@@ -35,6 +35,11 @@ func TestRestartKeepsMessagesGroupsAndSettlements(t *testing.T) {
 		settled()
 		e.restart(dir)
 		put(e.client(), e.topic("us/k"), "excluded") // the group keeps its filter
+		us := e.client()
+		us.Subscribe("$share/us/"+e.topic("us/#"), 1)
+		us.Deliver(e.topic("us/k"), "excluded")
+		us.Ping()
+		settled()
 		s = e.client()
 		s.Subscribe("$share/g/"+e.topic("#"), 1)
 		same(e, "after the restart", receivePayloads(s, 3), []string{"m0", "m2", "m4"}, false)

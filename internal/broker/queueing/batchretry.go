@@ -26,15 +26,15 @@ const batchRetryDelay = 20 * time.Millisecond
 
 // orderedBatch returns the partition's ordered batch that accepts new messages, creating one if
 // necessary.
-func (w *worker) orderedBatch(p *queues.Partition, admitted bool) *publishBatch {
+func (w *worker) orderedBatch(p *queues.Partition, kind batchKind) *publishBatch {
 	line := w.orderedBatches[p]
 	if n := len(line); n > 0 && !line[n-1].closed {
-		if line[n-1].admitted == admitted {
+		if line[n-1].batchKind == kind {
 			return line[n-1]
 		}
 		w.closeOrdered(line[n-1])
 	}
-	t := w.newBatch(p, admitted)
+	t := w.newBatch(p, kind)
 	t.ordered = true
 	if p.FencesOrigins() {
 		t.queue.FenceOrigins()

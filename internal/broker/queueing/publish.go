@@ -35,6 +35,8 @@ type capturedMessage struct {
 	by queues.Publisher
 	// published is the message in its original form, if it goes to a backlog.
 	published *message.Message
+	// hasOtherReceiver is true if a queue is at its share, and must take the message all the same.
+	hasOtherReceiver bool
 
 	adapted partition.Message // m as one queue stores it; see messageFor
 	props   []byte            // buffer for adapted.Props
@@ -71,13 +73,14 @@ func (c *capturedMessage) Queues() int { return len(c.to) }
 func (c *capturedMessage) Admit() error {
 	for _, q := range c.to {
 		err := c.partitionIn(q).CheckRoom(c.messageFor(q), c.w.Turn().Now())
-		if err == nil {
-			continue
+		if errors.Is(err, partition.ErrFull) {
+			return fullError(q)
+		} else if err != nil {
+			return err
 		}
-		if t, _ := tenant.SplitQueue(q.Name); t != "" && errors.Is(err, partition.ErrFull) {
-			return broker.ErrTenantQueueFull
-		}
-		return err
+	}
+	if q := c.admitToShares(); q != nil {
+		return fullError(q)
 	}
 	return nil
 }
@@ -108,7 +111,7 @@ func (c *capturedMessage) partitionIn(q *queues.Queue) *queues.Partition {
 func (c *capturedMessage) Store(to broker.AckTarget) {
 	to = to.WithDestinations(len(c.to))
 	for _, q := range c.to {
-		c.w.store(q, c.messageFor(q), to)
+		c.w.store(q, c.messageFor(q), to, c.hasOtherReceiver)
 	}
 }
 
@@ -116,6 +119,7 @@ func (c *capturedMessage) Store(to broker.AckTarget) {
 func (w *worker) Capture(m *message.Message, backlogs []*queues.Queue, by queues.Publisher, publishProps *mqtt.Properties) (broker.QueueCapture, error) {
 	c := &w.capture
 	c.to, c.published = append(w.all.set.Captures(m.Topic, &w.matches, c.to[:0]), backlogs...), m
+	c.hasOtherReceiver = false
 	if len(c.to) == 0 || message.Reserved(m.Topic) {
 		return nil, nil
 	}
@@ -195,7 +199,7 @@ func (w *worker) Publish(connection *broker.Connection, p *broker.Publication, p
 // for exactly-once delivery. The connection may already be closed.
 func (w *worker) publishTo(q *queues.Queue, connection *broker.Connection, p *broker.Publication, to broker.AckTarget) {
 	if !p.SendViaOutbox(connection, to) {
-		w.store(q, w.capture.messageFor(q), to)
+		w.store(q, w.capture.messageFor(q), to, false)
 	}
 }
 
@@ -254,6 +258,9 @@ func (w *worker) Relay(m *message.Message, backlogs []*queues.Queue, by queues.P
 		if number := to.WillNumber(); number != 0 {
 			w.capture.m.Dedup = partition.DedupOf(fmt.Appendf(nil, "will %d", number))
 		}
+		if to.Admitted() {
+			w.capture.admitToShares() // a queue that would reject the message now must store it
+		}
 		c.Store(to)
 		return true
 	}
@@ -267,7 +274,7 @@ func (w *worker) Relay(m *message.Message, backlogs []*queues.Queue, by queues.P
 			}
 			_ = w.convertMessage(m, by, &publishProps)
 			w.capture.m.Origin = from
-			w.store(q, w.capture.messageFor(q), to)
+			w.store(q, w.capture.messageFor(q), to, false)
 		})
 	})
 	return true

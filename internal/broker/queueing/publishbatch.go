@@ -41,14 +41,20 @@ type publishBatch struct {
 	command         []byte
 	usesDiskReserve bool // see queues.Partition.UseDiskReserve
 
-	admitted bool           // the messages have passed CheckRoom and cannot be rejected
+	batchKind
 	reserved partition.Room // capacity that the messages have reserved in the partition
 	births   []births.Topic // Sparkplug B birth certificates at QoS 0
 }
 
+// batchKind holds what all messages of a batch have in common.
+type batchKind struct {
+	admitted  bool // the messages have passed CheckRoom and cannot be rejected
+	displaces bool // see partition.Batch.Displace
+}
+
 // store adds a message to the batch for its partition. If the message has no partition key, one is
-// derived from the queue's settings.
-func (w *worker) store(q *queues.Queue, m *partition.Message, to broker.AckTarget) {
+// derived from the queue's settings. hasOtherReceiver is that of capturedMessage.
+func (w *worker) store(q *queues.Queue, m *partition.Message, to broker.AckTarget, hasOtherReceiver bool) {
 	if m.QoS == 0 && q.IsBacklog() {
 		q.Partitions[0].DispatchTransient(m, w.Turn().Now())
 		w.Acknowledge(to, broker.PublishResult{})
@@ -65,8 +71,10 @@ func (w *worker) store(q *queues.Queue, m *partition.Message, to broker.AckTarge
 	}
 	// Publication.admit admits every QoS 0 message without checking it, so check this queue's
 	// capacity here.
+	kind := batchKind{admitted, w.displaces(p, hasOtherReceiver)}
 	if admitted && m.QoS == 0 {
-		if err := p.CheckRoom(m, w.Turn().Now()); err != nil {
+		var err error
+		if kind.displaces, err = w.checkAtMostOnce(p, m); err != nil {
 			p.SetBirthLost(sparkplug, true)
 			w.failMessage(to, q.Name, err)
 			return
@@ -75,11 +83,11 @@ func (w *worker) store(q *queues.Queue, m *partition.Message, to broker.AckTarge
 	if sparkplug.Type != "" {
 		p.PrepareSparkplug(sparkplug, w.Turn().Now())
 	}
-	t := w.chooseBatch(p, to)
+	t := w.chooseBatch(p, to, kind)
 	// The log would reject the whole batch, although its messages may already be acknowledged.
 	if t.queue.Len() > 0 && t.queue.Size()+int(m.StoredSize()) > t.maxSize {
 		w.propose(t)
-		t = w.chooseBatch(p, to)
+		t = w.chooseBatch(p, to, kind)
 	}
 	if m.QoS == 2 && !t.ordered && m.Origin.Seq == 0 && w.all.origins.lane != 0 {
 		m.Origin = w.all.origins.next(t)
@@ -114,11 +122,11 @@ func (w *worker) store(q *queues.Queue, m *partition.Message, to broker.AckTarge
 	}
 }
 
-func (w *worker) chooseBatch(p *queues.Partition, to broker.AckTarget) *publishBatch {
+func (w *worker) chooseBatch(p *queues.Partition, to broker.AckTarget, kind batchKind) *publishBatch {
 	if to.IsRetried() {
-		return w.orderedBatch(p, to.Admitted())
+		return w.orderedBatch(p, kind)
 	}
-	return w.batch(p, to.Admitted())
+	return w.batch(p, kind)
 }
 
 // failMessage reports to the publisher that the named queue did not store a message because of err.
@@ -128,19 +136,19 @@ func (w *worker) failMessage(to broker.AckTarget, queue string, err error) {
 	w.Acknowledge(to, r)
 }
 
-// batch returns the open batch for a partition, creating one if necessary. Messages that have
-// already passed the admission checks never share a batch with messages that have not.
-func (w *worker) batch(p *queues.Partition, admitted bool) *publishBatch {
+// batch returns the open batch for a partition, creating one if necessary. Messages of
+// different kinds never share a batch.
+func (w *worker) batch(p *queues.Partition, kind batchKind) *publishBatch {
 	t := w.last
 	if t == nil || t.p != p {
 		t = w.open[p]
 	}
-	if t != nil && t.admitted != admitted {
+	if t != nil && t.batchKind != kind {
 		w.propose(t)
 		t = nil
 	}
 	if t == nil {
-		t = w.newBatch(p, admitted)
+		t = w.newBatch(p, kind)
 		w.open[p] = t
 		w.order = append(w.order, t)
 	}
@@ -148,7 +156,7 @@ func (w *worker) batch(p *queues.Partition, admitted bool) *publishBatch {
 	return t
 }
 
-func (w *worker) newBatch(p *queues.Partition, admitted bool) *publishBatch {
+func (w *worker) newBatch(p *queues.Partition, kind batchKind) *publishBatch {
 	t := w.getBatch()
 	t.p = p
 	t.maxSize = p.MaxCommand() / 2 // leaves room for any headers
@@ -157,9 +165,12 @@ func (w *worker) newBatch(p *queues.Partition, admitted bool) *publishBatch {
 		t.loop = w.all.b.Loop(0)
 	}
 	p.Begin(&t.queue, w.getBuf(), w.Turn().Now())
-	t.admitted = admitted
-	if admitted {
+	t.batchKind = kind
+	if kind.admitted {
 		t.queue.ExemptFromLimits()
+	}
+	if kind.displaces {
+		t.queue.Displace()
 	}
 	return t
 }

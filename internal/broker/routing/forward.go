@@ -64,12 +64,17 @@ func (n *PeerNodes) Worker(w *broker.Worker) broker.WorkerPeers {
 }
 
 // HasSubscribers implements broker.WorkerPeers.
-func (w *forwardingWorker) HasSubscribers(name []byte) bool {
+func (w *forwardingWorker) HasSubscribers(name []byte, counts func(broker.SharedGroupKey) bool) bool {
 	for _, o := range *w.n.all.Load() {
 		if f := o.filters.Load(); f != nil {
 			f.router.Match(name, &w.matches)
-			if len(w.matches.Sets)+len(w.matches.Groups) > 0 {
+			if len(w.matches.Sets) > 0 {
 				return true
+			}
+			for _, g := range w.matches.Groups {
+				if counts(broker.SharedGroupKey{Group: g.Name, Filter: g.Filter}) {
+					return true
+				}
 			}
 		}
 	}

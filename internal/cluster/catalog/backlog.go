@@ -64,16 +64,20 @@ type BacklogPolicy struct {
 	// MaxDeliveries is queues.defaults.max_deliveries.
 	MaxDeliveries int `json:"max_deliveries,omitempty"`
 	// Expiry is how long a backlog outlives its last subscriber, in milliseconds. With 0, it ends
-	// at once.
+	// at once. It may be config.Auto.
 	Expiry int64 `json:"expiry,omitempty"`
 }
 
 // BacklogPolicyOf returns the policy that a configuration sets.
 func BacklogPolicyOf(cfg *config.Config) BacklogPolicy {
-	return BacklogPolicy{
+	p := BacklogPolicy{
 		MaxBacklogs: cfg.Limits.MaxGroupBacklogs, MaxMessages: cfg.Limits.MaxGroupBacklogMessages, MaxBytes: cfg.Limits.MaxGroupBacklogBytes,
 		Strategy: string(cfg.MQTT.SharedStrategy), Expiry: cfg.Limits.GroupBacklogExpiry.Milliseconds(), MaxDeliveries: cfg.Queues.Defaults.MaxDeliveries,
 	}
+	if cfg.Limits.GroupBacklogExpiry == config.Auto {
+		p.Expiry = config.Auto
+	}
+	return p
 }
 
 // settingsOf returns the queue settings of a backlog. maxBytes is the QueueRecord.ByteQuota of the
@@ -83,7 +87,7 @@ func (p *BacklogPolicy) settingsOf(maxBytes config.Size) QueueSettings {
 		Partitions: 1, Retention: "work", Overflow: "drop_oldest", ReplicaSync: "quorum", Dispatch: p.Strategy,
 		MaxDepth: p.MaxMessages, MaxBytes: p.MaxBytes, MaxDeliveries: p.MaxDeliveries,
 	}}
-	if maxBytes > 0 && (s.MaxBytes == 0 || maxBytes < s.MaxBytes) {
+	if maxBytes > 0 && (s.MaxBytes <= 0 || maxBytes < s.MaxBytes) {
 		s.MaxBytes = maxBytes
 	}
 	return s

@@ -399,7 +399,7 @@ func (t *Table) updateDeadLetterQueue(name string) bool {
 	}
 	old := t.Queues[i]
 	r := *old // copy the record, because readers may hold the old one
-	r.Inherited = new(source.Settings.ForDeadLetters())
+	r.Inherited = new(t.Storable(r.Name, source.Settings.ForDeadLetters()))
 	r.Settings = old.Settings.follow(old.Inherited, r.Inherited)
 	t.Queues[i] = &r
 	return !r.Settings.Equal(&old.Settings)

@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/millrace-mq/millrace/internal/config"
+	"github.com/millrace-mq/millrace/internal/store/feature"
 )
 
 // Configuration holds the cluster settings and their history. It is immutable. See
@@ -114,6 +115,9 @@ func (t *Table) Preview(c *ApplyConfiguration) (*Table, error) {
 }
 
 func (t *Table) applyConfiguration(c *ApplyConfiguration) (uint64, error) {
+	if t.Level >= feature.Keep {
+		t.adoptLateChange(c)
+	}
 	next, err := t.Preview(c)
 	if err != nil {
 		return 0, err

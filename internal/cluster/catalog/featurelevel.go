@@ -28,6 +28,9 @@ func (t *Table) raiseLevel(c *RaiseLevel) error {
 	case c.Level > feature.Supported():
 		return feature.Unsupported(c.Level, ErrCommand)
 	}
+	if t.Level < feature.Keep && c.Level >= feature.Keep {
+		t.adoptAutoLimits()
+	}
 	t.Level = max(t.Level, c.Level)
 	return nil
 }
@@ -52,6 +55,9 @@ func (c *Change) RequiredLevel() (level feature.Level, what string) {
 	case c.Alter != nil:
 		level, key = feature.OfQueue(&c.Alter.Settings.Queue)
 	case c.Apply != nil:
+		if v := c.Apply.Version; v != nil && v.Settings.FindAuto() != "" {
+			return feature.Keep, "the value auto of " + v.Settings.FindAuto()
+		}
 		for _, s := range c.Apply.Queues {
 			if l, k := feature.OfQueue(&s.Queue); l > level {
 				level, key = l, k

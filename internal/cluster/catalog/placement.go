@@ -440,7 +440,7 @@ func (t *Table) addSessions() {
 	if t.Sessions != nil {
 		return
 	}
-	t.Sessions = &QueueRecord{Settings: DefaultSettings(), Groups: make([]uint64, SessionShards)}
+	t.Sessions = &QueueRecord{Settings: t.Storable("", DefaultSettings()), Groups: make([]uint64, SessionShards)}
 	for i := range t.Sessions.Groups {
 		t.Sessions.Groups[i] = FirstShard + uint64(i)
 	}

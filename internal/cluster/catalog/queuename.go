@@ -25,6 +25,9 @@ const HistoryDeletions = "history.forgotten"
 // Bans and APIKeys are the names of the documents that list the bans and the admin API's keys.
 const Bans, APIKeys = "bans", "api-keys"
 
+// Losses is the name of the document that lists the recent losses of acknowledged messages.
+const Losses = "losses"
+
 // ErrName means that a queue name is invalid.
 var ErrName = errors.New("queue: a queue name must be 1 to 128 characters from A-Z a-z 0-9 . _ -")
 

@@ -95,4 +95,4 @@ func (con *Controller) writeInParts(ctx context.Context, w catalog.WriteConfigDo
 
 // essentialDocuments can be written on a low disk. Operators need them to stop and delete whatever
 // has filled it.
-var essentialDocuments = []string{epochsDocument, catalog.HistoryDeletions, catalog.Bans, catalog.APIKeys, catalog.Users}
+var essentialDocuments = []string{epochsDocument, catalog.HistoryDeletions, catalog.Bans, catalog.APIKeys, catalog.Users, catalog.Losses}

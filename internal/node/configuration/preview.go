@@ -3,6 +3,7 @@ package configuration
 import (
 	"fmt"
 	"maps"
+	"math"
 	"path/filepath"
 	"reflect"
 	"slices"
@@ -124,7 +125,7 @@ func (s *VersionStore) ListLosses(p *Proposal) (losses []string, err error) {
 		} else if catalog.IsBacklog(old.Name) {
 			q = s.Queues.FindBacklog(old.Name)
 		}
-		isSooner := next.Configuration.Backlogs.Expiry < p.From.table.Configuration.Backlogs.Expiry
+		isSooner := config.Or(next.Configuration.Backlogs.Expiry, math.MaxInt64) < config.Or(p.From.table.Configuration.Backlogs.Expiry, math.MaxInt64)
 		if isSooner && old.AbandonedAt != 0 && q != nil {
 			if n := q.Partitions[0].Status().Depth; n > 0 {
 				losses = append(losses, fmt.Sprintf("shortens the time for which %s of %s wait for a subscriber", countMessages(n), old.Name))
@@ -191,7 +192,7 @@ func countMessages(n uint64) string {
 // countDrops returns how many of a queue's messages its next settings would drop at most.
 func (s *VersionStore) countDrops(q *queues.Queue, old, next *catalog.QueueSettings) (n uint64, isExact bool) {
 	dropsOldest := func(s *catalog.QueueSettings) bool { return s.Retention == "log" || s.Overflow == "drop_oldest" }
-	isLower := func(next, old int64) bool { return next > 0 && (old == 0 || next < old) }
+	isLower := func(next, old int64) bool { return next > 0 && (old <= 0 || next < old) }
 	limitsDepth := dropsOldest(next) && next.MaxDepth > 0 && (!dropsOldest(old) || isLower(int64(next.MaxDepth), int64(old.MaxDepth)))
 	limitsBytes := dropsOldest(next) && next.MaxBytes > 0 && (!dropsOldest(old) || isLower(int64(next.MaxBytes), int64(old.MaxBytes)))
 	mayExpire := func(g queues.GroupStatus) bool { return !g.Stream && g.Unsettled > 0 && g.Members == 0 }

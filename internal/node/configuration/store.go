@@ -123,6 +123,7 @@ func (s *VersionStore) declare(cfg *config.Config, from *State) map[string]catal
 	}
 	for name, k := range cfg.Connectors {
 		queue := connector.QueueOf(name)
+		k.Overflow = cfg.ConnectorOverflow(name)
 		all[queue] = catalog.QueueSettings{Queue: connector.Queue(&k, cfg.Queues.Defaults)}
 		// The connector's URL is an unresolved reference, and its routes cannot be parsed without
 		// it. Keep the queue's declaration: a change of such a connector would have been rejected.
@@ -152,6 +153,7 @@ func (s *VersionStore) encode(p *Proposal) *catalog.ApplyConfiguration {
 		ReplicationFactor: cmp.Or(cfg.Cluster.ReplicationFactor, cfg.Queues.Defaults.ReplicationFactor|1),
 		Backlogs:          catalog.BacklogPolicyOf(cfg),
 	}
+	p.From.table.MakeStorable(c)
 	v := &catalog.ConfigVersion{
 		Number: previous.Number + 1, ID: rand.Text(), Time: now, Author: p.Author, Comment: p.Comment,
 		Settings: p.Settings, Files: map[string]string{}, FileKeys: p.FileKeys, IsStandalone: s.IsStandalone,

@@ -48,7 +48,8 @@ type History struct {
 	scheduler *history.Scheduler
 	began     int64 // node time at which recording started
 	usage     usageEstimate
-	diskFull  atomic.Bool // the last write to the history log was rejected because a disk is low
+	gaveWayAt atomic.Int64 // node time at which space was last short
+	diskFull  atomic.Bool  // the last write to the history log was rejected because a disk is low
 	// retainedQueries is a semaphore for RetainedAt, whose results can be large.
 	retainedQueries chan struct{}
 
@@ -181,15 +182,39 @@ func (h *History) watchMembers(ctx context.Context, changed <-chan struct{}, rec
 // done. The node also trims before each of its own writes. That alone is not enough, because blocks
 // replicated from peers use disk space too.
 func (h *History) enforceQuota(ctx context.Context) {
+	tick := time.NewTicker(giveWayInterval)
+	defer tick.Stop()
+	defer h.queues.Clock().SlowWhenIdle(tick, giveWayInterval)()
 	for {
 		select {
 		case <-h.log.SegmentFilled():
 			h.trim(ctx)
+		case <-tick.C:
+			h.giveWay(ctx)
 		case <-ctx.Done():
 			return
 		}
 	}
 }
+
+// giveWayInterval is the time between two calls of giveWay. The reclaimer frees the space of the
+// dropped blocks in that time.
+const giveWayInterval = 5 * time.Second
+
+// giveWay deletes the older half of the history if space is short, so that messages which wait for
+// a consumer can stay.
+func (h *History) giveWay(ctx context.Context) {
+	if !h.partition.IsSpaceShort() {
+		return
+	}
+	h.gaveWayAt.Store(h.queues.Clock().Now())
+	// A smaller history would free no segment.
+	if h.partition.Leads() && h.partition.LocalStatus().Bytes > minGiveWayBytes {
+		_ = h.partition.DropOlderHalf(ctx) // the next call repeats it
+	}
+}
+
+const minGiveWayBytes = 256 << 10
 
 // summarize stores a topic summary for each run number that it receives on the channel, until ctx
 // is done. A run is a fixed-length sequence of history blocks, and its summary speeds up indexing.

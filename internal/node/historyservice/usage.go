@@ -61,5 +61,5 @@ func (h *History) completeSince() int64 {
 	if int64(h.partition.LocalStatus().Bytes) > h.capacity()/4 {
 		return 0
 	}
-	return max(h.began, h.queues.Clock().Now()-h.partition.Queue().Settings().MaxAge.Milliseconds())
+	return max(h.began, h.gaveWayAt.Load(), h.queues.Clock().Now()-h.partition.Queue().Settings().MaxAge.Milliseconds())
 }

@@ -40,6 +40,8 @@ type Options struct {
 	Drops *drop.Reporter
 	// Routing exchanges non-queue messages with peers. It is nil if cluster.address is not set.
 	Routing *routing.PeerNodes
+	// MemoryLimit is that of the process in bytes, or 0 for none.
+	MemoryLimit int64
 	// Reading is called with the progress of reading the log, in bytes. If it returns an error,
 	// Open fails.
 	Reading func(done, total int64) error
@@ -248,7 +250,7 @@ func (s *Storage) openLogs(ctx context.Context, o *Options) error {
 	}
 	qo := queues.Options{
 		Replicas: s.Replicas, Log: o.Log, Clock: o.Clock, Runner: o.Runner, Memory: int64(o.Config.Queues.ReadCache), SetQuota: s.WAL.SetQuota, Drops: o.Drops,
-		WAL: s.WAL,
+		WAL: s.WAL, IndexMemory: o.MemoryLimit / 4,
 	}
 	o.Step("replaying the write-ahead log")
 	if s.Queues, err = queues.Open(ctx, qo); err != nil {
