@@ -16,7 +16,7 @@ const sharedGroupsPath = "/api/v1/shared-groups"
 func groupCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "group",
-		Short: "Show, purge and redrive the backlogs of shared subscriptions",
+		Short: "Show, purge, delete and redrive the backlogs of shared subscriptions",
 		Long: `Manage the backlogs of shared subscription groups. A group has one if a persistent session has
 subscribed to it with QoS 1 or 2. See docs/messaging/shared-subscriptions.md.
 
@@ -25,7 +25,7 @@ For the consumer groups of a durable queue, see "millrace queue".`,
 		Args:    argRange(0, 0),
 		RunE:    func(c *cobra.Command, _ []string) error { return c.Help() },
 	}
-	c.AddCommand(groupListCommand(), groupPurgeCommand(), groupRedriveCommand())
+	c.AddCommand(groupListCommand(), groupPurgeCommand(), groupDeleteCommand(), groupRedriveCommand())
 	return c
 }
 
@@ -66,6 +66,28 @@ func groupPurgeCommand() *cobra.Command {
 			return err
 		}
 		return q.printResult(p, "purged %s from %s", pluralize(p.Dropped, "message"), args[0])
+	})
+}
+
+func groupDeleteCommand() *cobra.Command {
+	var q adminCommand
+	var yes bool
+	c := &cobra.Command{
+		Use: "delete GROUP", Short: "Delete the backlog of a group that is no longer needed", Args: argRange(1, 1),
+		Long: `Delete the backlog of a group with its messages. Until then, the backlog keeps storing new messages
+for the next subscriber. The group must have no subscriber, connected or offline.`,
+		Example: "  millrace group delete '$share/workers/jobs' --yes",
+	}
+	c.Flags().BoolVarP(&yes, "yes", "y", false, "skip the confirmation prompt")
+	return q.bind(c, func(args []string) error {
+		if err := confirm(c, yes, "this permanently deletes the backlog of %s, and stores no further messages for it", args[0]); err != nil {
+			return err
+		}
+		var p admin.Purged
+		if err := q.call(q.ctx, http.MethodPost, sharedGroupsPath+"/delete", admin.SharedGroupName{Name: args[0]}, &p); err != nil {
+			return err
+		}
+		return q.printResult(p, "deleted %s with %s", args[0], pluralize(p.Dropped, "message"))
 	})
 }
 

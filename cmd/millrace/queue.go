@@ -257,23 +257,28 @@ If a client keeps publishing to the queue, it is created again unless queues.aut
 
 func queuePurgeCommand() *cobra.Command {
 	var q adminCommand
-	var yes bool
+	var yes, unmatched bool
 	c := &cobra.Command{
 		Use: "purge NAME", Short: "Delete all messages in a queue", Args: argRange(1, 1),
-		Example: "  millrace queue purge orders.dlq --yes",
+		Example: "  millrace queue purge orders.dlq --yes\n  millrace queue purge orders --unmatched",
 	}
 	c.Flags().BoolVarP(&yes, "yes", "y", false, "skip the confirmation prompt")
+	c.Flags().BoolVar(&unmatched, "unmatched", false, "delete only the messages that no consumer group matches")
 	return q.bindQueue(c, func(args []string) error {
 		name := args[0]
 		var s admin.Queue
 		if err := q.callQueue(http.MethodGet, name, queuePath(name), nil, &s); err != nil {
 			return err
 		}
-		if err := confirm(c, yes, "this permanently deletes %s from queue %s", pluralize(s.Messages, "message"), name); err != nil {
+		count, path := pluralize(s.Messages, "message"), queuePath(name, "purge")
+		if unmatched {
+			count, path = pluralize(s.Unmatched, "unmatched message"), path+"?unmatched=true"
+		}
+		if err := confirm(c, yes, "this permanently deletes %s from queue %s", count, name); err != nil {
 			return err
 		}
 		var p admin.Purged
-		if err := q.callQueue(http.MethodPost, name, queuePath(name, "purge"), nil, &p); err != nil {
+		if err := q.callQueue(http.MethodPost, name, path, nil, &p); err != nil {
 			return err
 		}
 		return q.printResult(p, "purged %s from %s", pluralize(p.Dropped, "message"), name)

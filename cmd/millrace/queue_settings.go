@@ -170,8 +170,15 @@ func queueShowCommand() *cobra.Command {
 // printQueue prints the details of a queue as text.
 func (a *adminCommand) printQueue(d *queueDetail) error {
 	fmt.Fprintf(a.out, "queue %s, %s\n", d.Name, stateOf(&d.Queue))
-	fmt.Fprintf(a.out, "%s (%s), %d in flight, %s, %d dropped\n\n",
+	fmt.Fprintf(a.out, "%s (%s), %d in flight, %s, %d dropped\n",
 		pluralize(d.Messages, "message"), formatBytes(int64(d.Bytes)), d.InFlight, pluralize(d.DeadLetters, "dead letter"), d.Dropped)
+	if d.Unmatched > 0 {
+		fmt.Fprintf(a.out, "%s that no consumer group matches\n", pluralize(d.Unmatched, "message"))
+	}
+	if d.DiskShare > 0 {
+		fmt.Fprintf(a.out, "may grow to %s, its share of the disk\n", formatBytes(d.DiskShare))
+	}
+	fmt.Fprintln(a.out)
 	var rows [][]string
 	for _, setting := range config.QueueSettings() {
 		rows = append(rows, []string{setting.Key, d.Settings.Get(setting.Key)})

@@ -77,7 +77,7 @@ func TestQueueCommands(t *testing.T) {
 	q.does("QUEUE .*STATE", "list", "--token-file", token)
 	t.Setenv("MILLRACE_ADMIN_TOKEN", "s3cret")
 
-	q.does("created orders: 1 partition", "create", "orders", "--max-age", "30d", "--max-bytes", "10GiB", "--max-deliveries", "3", "--capture", "a/#")
+	q.does("created orders: 1 partition", "create", "orders", "--max-age", "30d", "--max-bytes", "10GiB", "--max-deliveries", "3", "--capture", "a/#", "--group-expiry", "7d")
 	q.refuses("queue orders: a queue with this name already exists", "create", "orders")
 	q.refuses("--max-age", "create", "other", "--max-age", "5x")
 	q.refuses("overflow", "create", "other", "--overflow", "burst")

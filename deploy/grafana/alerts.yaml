@@ -13,11 +13,21 @@ groups:
 
       # Each built-in alarm of a node, with its own severity. A warning must last for 10 minutes.
       - alert: MillraceAlarm
-        expr: millrace_alarms{severity="critical"} or (millrace_alarms and count_over_time(millrace_alarms[10m:1m]) >= 10)
+        expr: >-
+          millrace_alarms{severity="critical", code!="messages_lost"}
+          or (millrace_alarms{severity="warning"} and count_over_time(millrace_alarms[10m:1m]) >= 10)
         for: 1m
         annotations:
           summary: "Alarm {{ $labels.code }} on {{ $labels.instance }}{{ with $labels.subject }}: {{ . }}{{ end }}"
           description: "For details, run: millrace timeline. The troubleshooting guide explains each alarm."
+
+      # Every node raises this alarm, so the rule merges them. MillraceAlarm reports a limit that is near.
+      - alert: MillraceMessagesLost
+        expr: max by (job, subject) (millrace_alarms{code="messages_lost"})
+        labels: {severity: critical}
+        annotations:
+          summary: "Acknowledged messages of {{ $labels.subject }} were dropped"
+          description: "For the cause, run: millrace status. The alert lasts for a day, or until you run: millrace alarm dismiss"
 
       - alert: MillraceDiskFillsUp
         expr: predict_linear(millrace_disk_free_bytes[1h], 6 * 3600) < millrace_disk_min_free_bytes and millrace_log_full == 0
@@ -25,7 +35,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The disk of {{ $labels.instance }} will be full within six hours"
-          description: Find the queue that is growing, and limit it with max_bytes or max_age.
+          description: "To find what is growing, run: millrace disk"
 
       - alert: MillraceMemoryShort
         expr: sum by (instance) (rate(millrace_memory_reclaimed_total[5m])) > 0

@@ -91,6 +91,27 @@ tests:
             exp_annotations:
               summary: "Alarm connector_waits on b: pager"
               description: "For details, run: millrace timeline. The troubleshooting guide explains each alarm."
+  - name: limits and losses
+    interval: 1m
+    input_series:
+      - {series: 'millrace_alarms{job="millrace", instance="a", code="queue_full", severity="critical", subject="jobs"}', values: '1x30'}
+      - {series: 'millrace_alarms{job="millrace", instance="a", code="messages_lost", severity="critical", subject="jobs"}', values: '1x30'}
+      - {series: 'millrace_alarms{job="millrace", instance="b", code="messages_lost", severity="critical", subject="jobs"}', values: '1x30'}
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: MillraceAlarm
+        exp_alerts:
+          - exp_labels: {severity: critical, job: millrace, instance: a, code: queue_full, subject: jobs}
+            exp_annotations:
+              summary: "Alarm queue_full on a: jobs"
+              description: "For details, run: millrace timeline. The troubleshooting guide explains each alarm."
+      - eval_time: 0m
+        alertname: MillraceMessagesLost
+        exp_alerts:
+          - exp_labels: {severity: critical, job: millrace, subject: jobs}
+            exp_annotations:
+              summary: Acknowledged messages of jobs were dropped
+              description: "For the cause, run: millrace status. The alert lasts for a day, or until you run: millrace alarm dismiss"
   - name: latency objective
     interval: 1m
     input_series:

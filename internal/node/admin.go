@@ -71,6 +71,7 @@ func (n *Node) serveAdmin(cfg *config.Config) {
 	n.peerRPC.Serve(&parts)
 	n.watchers.Go(func() { parts.MeterTenants(n.watchCtx) })
 	n.watchers.Go(func() { parts.DeleteTenants(n.watchCtx) })
+	n.watchers.Go(func() { parts.Monitor.RecordLosses(n.watchCtx) })
 	if n.admin == nil {
 		return
 	}

@@ -116,7 +116,7 @@ func TestAlarmIsAMetricAndAnEvent(t *testing.T) {
 	awaitMetric(false)
 	r.want(200, "POST", "/api/v1/user-import?generate=true", "username\nanna\n")
 	all := timeline()
-	for _, want := range []string{"alarm jobs cleared", "alarm jobs the queue holds 1", "lasted about", "about 1 message dropped", "POST queues queue=jobs", "mode=create users=anna", "started with version"} {
+	for _, want := range []string{"alarm jobs cleared", "alarm jobs the queue has reached max_depth (1)", "lasted about", "about 1 message dropped", "POST queues queue=jobs", "mode=create users=anna", "started with version"} {
 		if !strings.Contains(all, want) {
 			t.Errorf("no %q in the timeline:\n%s", want, all)
 		}

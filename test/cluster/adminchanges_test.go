@@ -51,7 +51,8 @@ var adminChecks = []adminCheck{
 	{"groups", (*adminRig).checkGroups, false, []string{
 		"POST queues/{queue}/messages", "POST queues/{queue}/redrive", "POST queues/{queue}/discard", "POST queues/{queue}/groups/{group}/seek", "DELETE queues/{queue}/groups/{group}",
 	}},
-	{"backlogs", (*adminRig).checkBacklogs, false, []string{"POST shared-groups/purge", "POST shared-groups/redrive"}},
+	{"backlogs", (*adminRig).checkBacklogs, false, []string{"POST shared-groups/purge", "POST shared-groups/redrive", "POST shared-groups/delete"}},
+	{"alarms", (*adminRig).checkAlarms, false, []string{"POST alarms/dismiss"}},
 	{"connectors", (*adminRig).checkConnectors, false, []string{"POST connectors/{connector}/sync"}},
 	{"placement", (*adminRig).checkPlacement, true, []string{
 		"POST cluster/transfer", "POST cluster/rebalance", "PUT cluster/nodes/{node}/drain", "DELETE cluster/nodes/{node}/drain",
@@ -431,6 +432,29 @@ func (r *adminRig) checkBacklogs() {
 	reader := r.join(r.other, wire.Connect{Version: wire.V311, ClientID: "reader"})
 	reader.Subscribe("$share/g$dlq/open/job", 1)
 	r.change("POST shared-groups/redrive", `{"name": "$share/g/open/job"}`)
+	r.change("DELETE sessions/member", "")
+	r.change("POST shared-groups/delete", `{"name": "$share/g/open/job"}`)
+	if got := r.read("shared-groups"); strings.Contains(got, "$share/g/") {
+		r.t.Errorf("the backlog still exists: %s", got)
+	}
+}
+
+func (r *adminRig) checkAlarms() {
+	r.change("POST queues", `{"name": "tiny", "settings": {"max_depth": 1, "overflow": "drop_oldest"}}`)
+	for range 2 {
+		r.change("POST messages", `{"topic": "$queue/tiny", "payload": "x", "qos": 1}`)
+	}
+	eventually(r.t, func(context.Context) error {
+		all := decodeAs[admin.Overview](r, r.read("overview")).Alarms
+		if !slices.ContainsFunc(all, func(a admin.Alarm) bool { return a.Code == "messages_lost" && len(a.Nodes) == 3 }) {
+			return fmt.Errorf("not every node raises the alarm: %v", all)
+		}
+		return nil
+	})
+	r.change("POST alarms/dismiss", `{"subject": "tiny"}`)
+	if got := r.read("overview"); strings.Contains(got, "messages_lost") {
+		r.t.Errorf("the alarm is still active: %s", got)
+	}
 }
 
 func (r *adminRig) checkConnectors() {

@@ -150,7 +150,7 @@ func (a *api) describeConnector(s *connector.ConnectorStatus) ConnectorState {
 	c.Dropped = sum.Dropped
 	c.Oldest = sum.Oldest
 	if oldest, err := time.Parse(time.RFC3339, sum.Oldest); err == nil {
-		c.SecondsUntilFull = secondsUntilFull(time.Since(oldest), float64(sum.Bytes), float64(q.Settings().MaxBytes))
+		c.SecondsUntilFull = secondsUntilFull(time.Since(oldest), float64(sum.Bytes), float64(config.Or(q.Settings().MaxBytes, config.Size(sum.DiskShare))))
 	}
 	if sum.Paused {
 		c.State = "paused"

@@ -102,6 +102,7 @@ var errorStatuses = []struct {
 	{catalog.ErrDeclared, http.StatusConflict, "read_only"},
 	{catalog.ErrPartitions, http.StatusConflict, "conflict"},
 	{feature.ErrNotEnabled, http.StatusConflict, "conflict"},
+	{queues.ErrHasSubscribers, http.StatusConflict, "conflict"},
 	{queues.ErrRedriving, http.StatusConflict, "conflict"},
 	{partition.ErrGroupInUse, http.StatusConflict, "conflict"},
 	{catalog.ErrNoNode, http.StatusNotFound, "not_found"},

@@ -104,7 +104,7 @@ type Listener struct {
 
 // Alarm is a condition that needs an operator's attention.
 type Alarm struct {
-	Code     string   `json:"code" doc:"Machine-readable alarm code: disk_failed, disk_full, disk_low, disk_slow, link_slow, tables_failing, data_damaged, data_repaired, data_quarantined, memory, loop_lag, connect_overload, crl_stale, access_source_failing, queue_full, queue_grows, no_members, dead_letters, dead_letters_full, group_backlog, client_backlog, certificate, contested_client, denied_client, losing_client, slow_client, stuck_client, connector_waits, connector_lost_rows, connector_shared_progress, node_down, node_lagging, no_quorum, other_cluster, config_not_in_effect, config_unapplied, feature_unavailable, restart_required."`
+	Code     string   `json:"code" doc:"Machine-readable alarm code: disk_failed, disk_full, disk_low, disk_slow, link_slow, tables_failing, data_damaged, data_repaired, data_quarantined, memory, loop_lag, connect_overload, crl_stale, access_source_failing, messages_lost, unmatched_messages, queue_full, queue_grows, no_members, dead_letters, dead_letters_full, group_backlog, client_backlog, certificate, contested_client, denied_client, losing_client, slow_client, stuck_client, connector_waits, connector_lost_rows, connector_shared_progress, node_down, node_lagging, no_quorum, other_cluster, config_not_in_effect, config_unapplied, feature_unavailable, restart_required."`
 	Severity string   `json:"severity" enum:"critical,warning"`
 	Subject  string   `json:"subject,omitempty" doc:"Name of the affected queue, client, connector, listener or node."`
 	Text     string   `json:"text"`
@@ -139,6 +139,7 @@ func (p *Point) UnmarshalJSON(text []byte) error {
 
 func (a *api) registerMonitorEndpoints() {
 	registerJSON(a, endpoint{request: "GET " + prefix + "overview", role: Viewer, summary: "Get the health, activity and active alarms of the cluster or of one node"}, a.overview)
+	registerJSON(a, endpoint{request: "POST " + prefix + "alarms/dismiss", role: Operator, summary: "Dismiss the alarms about lost messages"}, a.dismissAlarms)
 	registerJSON(a, endpoint{request: "GET " + prefix + "disk", role: Viewer, summary: "Get the disk usage of each node by queue, backlog, connector and other data"}, a.diskUsage)
 	registerJSON(a, endpoint{request: "GET " + prefix + "timeline", role: Viewer, summary: "List past alarms and node changes, newest first; for an admin, also versions of the settings and admin actions"}, a.listTimeline)
 	registerJSON(a, endpoint{request: "GET " + prefix + "explain", role: Viewer, summary: "Explain why a client was refused or disconnected, or what happened to a message"}, a.explain)

@@ -34,6 +34,8 @@ type Queue struct {
 	Depth        uint64 `json:"depth"`
 	Bytes        uint64 `json:"bytes"`
 	PendingBytes uint64 `json:"pending_bytes" doc:"Size of the messages that count against the max_bytes limit, in bytes."`
+	Unmatched    uint64 `json:"unmatched" doc:"Stored messages that the filter of no consumer group matches. They wait for such a group, and are dropped first at a limit."`
+	DiskShare    int64  `json:"disk_share,omitempty" doc:"Size in bytes that the queue can now reach on the responding node, together with the other queues of its creator. Omitted unless max_bytes is auto."`
 	// InFlight is the number of messages that are delivered but not settled, summed over all
 	// consumer groups.
 	InFlight    int    `json:"in_flight"`
@@ -117,6 +119,7 @@ func (settings) Schema(huma.Registry) *huma.Schema {
 		}
 		s.Properties[one.Key] = p
 	}
+	s.Properties[config.MaxBytesAutoKey] = &huma.Schema{Type: huma.TypeBoolean, Description: "whether a max_bytes of 0 stands for auto; omitted in responses if false"}
 	return s
 }
 
@@ -151,7 +154,7 @@ func (a *api) findQueue(name string) (*queues.Queue, error) {
 
 // queueSummary sums the status of a queue over its partitions.
 func (a *api) queueSummary(q *queues.Queue) Queue {
-	s := Queue{Name: q.Name, Partitions: len(q.Partitions), Paused: q.Settings().Paused}
+	s := Queue{Name: q.Name, Partitions: len(q.Partitions), Paused: q.Settings().Paused, DiskShare: q.DiskShare()}
 	oldest := int64(0)
 	for _, p := range q.Partitions {
 		if p.LacksLeader() {
@@ -162,6 +165,7 @@ func (a *api) queueSummary(q *queues.Queue) Queue {
 		s.Depth += ps.Depth
 		s.Bytes += ps.Bytes
 		s.PendingBytes += ps.PendingBytes
+		s.Unmatched += ps.Unmatched
 		s.Dropped += ps.Dropped
 		oldest = earlier(oldest, ps.Oldest)
 		groups, consumers := 0, 0
@@ -336,21 +340,31 @@ type Purged struct {
 	Dropped uint64 `json:"dropped"`
 }
 
-func (a *api) purge(ctx context.Context, in *QueueParams) (out Purged, err error) {
+func (a *api) purge(ctx context.Context, in *struct {
+	QueueParams
+	Unmatched bool `query:"unmatched" doc:"Purge only the messages that no consumer group matches."`
+}) (out Purged, err error) {
 	q, err := a.findQueue(in.Queue)
 	if err != nil {
 		return out, err
 	}
+	if in.Unmatched {
+		return awaitPurge(ctx, q.PurgeUnmatched)
+	}
 	return purgeQueue(ctx, q)
 }
 
-func purgeQueue(ctx context.Context, q *queues.Queue) (out Purged, err error) {
+func purgeQueue(ctx context.Context, q *queues.Queue) (Purged, error) {
+	return awaitPurge(ctx, q.Purge)
+}
+
+func awaitPurge(ctx context.Context, purge func(done func(dropped uint64, err error))) (out Purged, err error) {
 	type outcome struct {
 		dropped uint64
 		err     error
 	}
 	outcomes := make(chan outcome, 1)
-	q.Purge(func(dropped uint64, err error) { outcomes <- outcome{dropped, err} })
+	purge(func(dropped uint64, err error) { outcomes <- outcome{dropped, err} })
 	select {
 	case o := <-outcomes:
 		callerFromContext(ctx).addAuditField("messages", o.dropped)

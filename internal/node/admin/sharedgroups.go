@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
+	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/queues"
 )
 
@@ -18,10 +19,11 @@ type SharedGroup struct {
 	InFlight    int    `json:"in_flight"`
 	Bytes       uint64 `json:"bytes"`
 	MaxMessages int    `json:"max_messages" doc:"Depth at which the oldest messages are dropped. 0: no limit."`
-	MaxBytes    int64  `json:"max_bytes" doc:"Size at which the oldest messages are dropped. 0: no limit."`
+	MaxBytes    int64  `json:"max_bytes" doc:"Size at which the oldest messages are dropped. 0: no fixed limit."`
+	DiskShare   int64  `json:"disk_share,omitempty" doc:"Size in bytes that the backlog can now reach, together with the other backlogs and queues of its creator. Omitted unless limits.max_group_backlog_bytes is auto."`
 	Dropped     uint64 `json:"dropped" doc:"Messages that limits and purges have removed."`
 	Oldest      string `json:"oldest,omitempty" doc:"Time at which the oldest message was stored."`
-	Expires     string `json:"expires,omitempty" doc:"Time at which the backlog is deleted unless a client subscribes. Omitted while the group has members."`
+	Expires     string `json:"expires,omitempty" doc:"Time at which the backlog is deleted unless a client subscribes. Omitted while the group has members, and if nothing ends the backlog."`
 	Leaderless  bool   `json:"leaderless,omitempty" doc:"Whether the backlog has no leader. The other fields may then be outdated."`
 }
 
@@ -34,6 +36,7 @@ func (a *api) registerSharedGroupEndpoints() {
 	const g = prefix + "shared-groups"
 	registerJSON(a, endpoint{request: "GET " + g, role: Viewer, summary: "List the shared subscription groups that have a backlog"}, a.listSharedGroups)
 	registerJSON(a, endpoint{request: "POST " + g + "/purge", role: Operator, summary: "Purge the backlog of a shared subscription group"}, a.purgeSharedGroup)
+	registerJSON(a, endpoint{request: "POST " + g + "/delete", role: Operator, summary: "Delete the backlog of a shared subscription group that has no subscriber"}, a.deleteSharedGroup)
 	registerJSON(a, endpoint{request: "POST " + g + "/redrive", role: Operator, summary: "Move up to 10,000 dead letters of a shared subscription group back to its backlog"}, a.redriveSharedGroup)
 }
 
@@ -49,7 +52,7 @@ func (a *api) listSharedGroups(_ context.Context, in *struct {
 		p, limits := q.Partitions[0], q.Settings()
 		s := p.Status()
 		g := SharedGroup{
-			Name: q.Name, Depth: s.Depth, Bytes: s.PendingBytes, MaxMessages: limits.MaxDepth, MaxBytes: int64(limits.MaxBytes),
+			Name: q.Name, Depth: s.Depth, Bytes: s.PendingBytes, MaxMessages: limits.MaxDepth, MaxBytes: int64(config.Or(limits.MaxBytes, 0)), DiskShare: q.DiskShare(),
 			Dropped: s.Dropped, Oldest: a.optionalDate(s.Oldest), Leaderless: p.LacksLeader(),
 			Expires: a.optionalDate(a.Queues.BacklogExpiry(q.Name)),
 		}
@@ -67,13 +70,32 @@ func (a *api) listSharedGroups(_ context.Context, in *struct {
 	return page, nil
 }
 
-func (a *api) purgeSharedGroup(ctx context.Context, in *struct{ Body SharedGroupName }) (Purged, error) {
-	q := a.Queues.FindBacklog(in.Body.Name)
+// findBacklog returns the backlog of the named group, and adds it to the request's audit record.
+func (a *api) findBacklog(ctx context.Context, name string) (*queues.Queue, error) {
+	q := a.Queues.FindBacklog(name)
 	if q == nil {
-		return Purged{}, NotFound("no shared subscription group %s has a backlog; to list the groups, run `millrace group list`", in.Body.Name)
+		return nil, NotFound("no shared subscription group %s has a backlog; to list the groups, run `millrace group list`", name)
 	}
 	callerFromContext(ctx).addAuditField("group", q.Name)
+	return q, nil
+}
+
+func (a *api) purgeSharedGroup(ctx context.Context, in *struct{ Body SharedGroupName }) (Purged, error) {
+	q, err := a.findBacklog(ctx, in.Body.Name)
+	if err != nil {
+		return Purged{}, err
+	}
 	return purgeQueue(ctx, q)
+}
+
+func (a *api) deleteSharedGroup(ctx context.Context, in *struct{ Body SharedGroupName }) (Purged, error) {
+	q, err := a.findBacklog(ctx, in.Body.Name)
+	if err != nil {
+		return Purged{}, err
+	}
+	depth := q.Partitions[0].Status().Depth
+	callerFromContext(ctx).addAuditField("messages", depth)
+	return Purged{depth}, a.Queues.DeleteUnusedBacklog(ctx, q)
 }
 
 func (a *api) redriveSharedGroup(ctx context.Context, in *struct{ Body SharedGroupName }) (Redriven, error) {

@@ -32,6 +32,7 @@ type alarms struct {
 	// is the fraction of the limit that is in use.
 	filling map[string]float64
 	limits  limitWatch
+	losses  []lossRecord
 }
 
 // Alarm is a condition that needs an operator's attention.
@@ -45,9 +46,7 @@ type Alarm struct {
 
 // Alarm thresholds.
 const (
-	// Fraction of max_depth at which a queue raises an alarm.
-	nearlyFullRatio = 0.9
-	growthMinDepth  = 1000 // shorter queues never raise a growth alarm
+	growthMinDepth = 1000 // shorter queues never raise a growth alarm
 	// Consecutive minutes of queue growth that raise an alarm.
 	growthMinutes = 5
 	// How long before a certificate expires its alarm is raised.
@@ -75,7 +74,8 @@ func (a *alarms) update(p *Sources, s *metrics.Sample, now int64) {
 	a.checkDamage(p.Store.ReportDamage())
 	troubles := p.Broker.Refusals().List("", netip.Addr{}, 1000)
 	a.checkQueues(p, s, now, troubles)
-	a.checkDeadLetterQueues(p)
+	a.checkQueueLimits(p, now)
+	a.checkLosses(p)
 	a.checkBacklogs(p)
 	a.checkCertificates(p, p.Poller.Clock().Date(now))
 	if err := p.StaleCRL(); err != nil {
@@ -202,13 +202,6 @@ func (a *alarms) checkQueues(p *Sources, s *metrics.Sample, now int64, troubles 
 	maps.Copy(depths, s.SharedDepth)
 	a.trackGrowth(depths, now/60_000)
 	for name, depth := range s.OneQueueDepth {
-		q := p.Store.Queues.Find([]byte(name))
-		if q == nil {
-			continue
-		}
-		if limit := q.Settings().MaxDepth; limit > 0 && float64(depth) >= nearlyFullRatio*float64(limit) && !catalog.IsDeadLetterQueue(name) {
-			a.add("queue_full", "critical", name, "%s", describeFullQueue(q, s, depth))
-		}
 		if d := a.depths[name]; len(d) > growthMinutes && !catalog.IsDeadLetterQueue(name) {
 			a.add("queue_grows", "warning", name, "%s", describeGrowth(depth, d))
 		}
@@ -231,26 +224,6 @@ func (a *alarms) checkQueues(p *Sources, s *metrics.Sample, now int64, troubles 
 	}
 }
 
-// checkDeadLetterQueues raises an alarm for each dead-letter queue that is at or near a size limit.
-func (a *alarms) checkDeadLetterQueues(p *Sources) {
-	for _, q := range p.Store.Queues.Queues() {
-		if !catalog.IsDeadLetterQueue(q.Name) {
-			continue
-		}
-		var depth, bytes uint64
-		for _, part := range q.Partitions {
-			s := part.LocalStatus()
-			depth, bytes = depth+s.Depth, bytes+s.PendingBytes
-		}
-		near := func(used uint64, limit int64) bool {
-			return limit > 0 && float64(used) >= nearlyFullRatio*float64(limit)
-		}
-		if s := q.Settings(); near(depth, int64(s.MaxDepth)) || near(bytes, int64(s.MaxBytes)) || q.IsOverflowing() && depth > 0 {
-			a.add("dead_letters_full", "critical", q.Name, "the dead-letter queue is at or near its size limit, at which new dead letters are dropped or stay in their queue; redrive or purge the queue, or raise its max_bytes or max_depth")
-		}
-	}
-}
-
 // describeGrowth returns the text of the queue_grows alarm. d holds the depths of recent minutes.
 func describeGrowth(depth uint64, d []uint64) string {
 	return fmt.Sprintf("the backlog is %d messages and has grown by %d in the last %d minutes", depth, d[len(d)-1]-d[0], len(d)-1)
@@ -262,28 +235,6 @@ func describeNoMembers(group string, backlog uint64) string {
 		return fmt.Sprintf("consumer group %s has no consumers and a backlog of 1 message", group)
 	}
 	return fmt.Sprintf("consumer group %s has no consumers and a backlog of %d messages", group, backlog)
-}
-
-// describeFullQueue returns the alarm text for a queue that is at or near max_depth.
-func describeFullQueue(q *queues.Queue, s *metrics.Sample, depth uint64) string {
-	settings, members := q.Settings(), uint64(0)
-	for group, n := range s.GroupMembers {
-		if group[0] == q.Name {
-			members += n
-		}
-	}
-	nextStep := "new messages are rejected"
-	if settings.Overflow == "drop_oldest" || settings.Retention == "log" {
-		nextStep = "new messages displace the oldest ones"
-	}
-	if depth < uint64(settings.MaxDepth) {
-		nextStep = "once the queue is full, " + nextStep
-	}
-	text := fmt.Sprintf("the queue holds %d of at most %d messages; %s", depth, settings.MaxDepth, nextStep)
-	if members == 0 {
-		text += "; no consumers are connected"
-	}
-	return text
 }
 
 // describeLastRejection returns an alarm text suffix that names the last consumer on this node to

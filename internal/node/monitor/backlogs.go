@@ -52,17 +52,7 @@ func (a *alarms) checkBacklogs(p *Sources) {
 		if !q.Partitions[0].Leads() {
 			continue
 		}
-		s, limits := q.Partitions[0].LocalStatus(), q.Settings()
-		used := 0.0
-		if limits.MaxDepth > 0 {
-			used = float64(s.Depth) / float64(limits.MaxDepth)
-		}
-		if limits.MaxBytes > 0 {
-			used = max(used, float64(s.PendingBytes)/float64(limits.MaxBytes))
-		}
-		if used >= backlogWarningRatio {
-			add("group_backlog", q.Name, "the backlog of %d messages is at %.0f%% of its limit, at which the oldest ones are dropped; connect more members, or raise limits.max_group_backlog_bytes or max_group_backlog_messages", s.Depth, 100*used)
-		}
+		s := q.Partitions[0].LocalStatus()
 		isServed := slices.ContainsFunc(s.Groups, func(g queues.GroupStatus) bool { return g.Members > g.Suspended })
 		switch expiry := p.Store.Queues.BacklogExpiry(q.Name); {
 		case s.Depth == 0:
@@ -70,6 +60,8 @@ func (a *alarms) checkBacklogs(p *Sources) {
 			add("dead_letters", catalog.SourceOf(q.Name), "dead letters: %d; read them from %s, or run `millrace group redrive`", s.Depth, q.Name)
 		case !isServed && expiry != 0:
 			add("no_members", q.Name, "the group has no subscriber; its backlog, with a depth of %d, is deleted at %s", s.Depth, p.Poller.Clock().Date(expiry).UTC().Format(time.RFC3339))
+		case !isServed && p.Store.Queues.IsAbandoned(q.Name):
+			add("no_members", q.Name, `the group has no subscriber, and its backlog has a depth of %d; if the group is no longer needed, run "millrace group delete"`, s.Depth)
 		case !isServed:
 			add("no_members", q.Name, "the group has no connected member, and its backlog has a depth of %d", s.Depth)
 		case len(a.depths[q.Name]) > growthMinutes:

@@ -10,6 +10,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/access"
 	"github.com/millrace-mq/millrace/internal/broker"
 	"github.com/millrace-mq/millrace/internal/broker/routing"
+	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/connector"
 	"github.com/millrace-mq/millrace/internal/history"
 	"github.com/millrace-mq/millrace/internal/node/metrics"
@@ -61,6 +62,7 @@ type Monitor struct {
 	longestTurn atomic.Uint64
 	measured    chan int64 // passes the time of each measurement to Collect
 	collected   collectedSeries
+	losses      lossLog
 
 	mu struct {
 		sync.Mutex
@@ -71,6 +73,7 @@ type Monitor struct {
 		latency  latencyMeter
 		looked   int64 // when sample was taken
 		sample   metrics.Sample
+		lossesAt uint64 // the version of the document catalog.Losses that alarms reflects
 		alarms   alarms
 	}
 }
@@ -121,6 +124,12 @@ func (m *Monitor) Run(stop <-chan struct{}) {
 			clear(turns[:seconds])
 			probed, turns[0] = now, m.sources.Poller.TakeLongestTurn()
 			m.longestTurn.Store(uint64(slices.Max(turns[:]).Microseconds()))
+		case <-m.sources.Store.Queues.Grown():
+			// A fast writer can fill a share between two measurements.
+			m.mu.Lock()
+			m.mu.looked = 0
+			m.refreshSample(m.clock.Now())
+			m.mu.Unlock()
 		case <-measure.C:
 			if first { // only the first measurement is taken after one second
 				measure.Reset(measureInterval)
@@ -184,9 +193,11 @@ func (m *Monitor) measure(probes []time.Duration) {
 // refreshSample takes a full sample and updates the alarms, unless the last sample is still fresh.
 // The caller must hold mu.
 func (m *Monitor) refreshSample(now int64) {
-	if m.mu.looked != 0 && now-m.mu.looked < sampleCacheMillis {
+	lossesAt := m.sources.Store.Replicas.Document(catalog.Losses).Version
+	if m.mu.looked != 0 && now-m.mu.looked < sampleCacheMillis && lossesAt == m.mu.lossesAt {
 		return
 	}
+	m.mu.lossesAt, m.mu.alarms.losses = lossesAt, m.listLosses(now)
 	m.mu.looked, m.mu.sample = now, metrics.Sample{}
 	m.Sample(&m.mu.sample)
 	m.mu.alarms.update(&m.sources, &m.mu.sample, now)

@@ -25,6 +25,14 @@ export function Groups({ route }: { route: Route }) {
       <p>Deletes all {count(g.depth)} messages ({bytes(g.bytes)}) that wait for the group. This cannot be undone.</p>
     </DialogButton>
   )
+  const remove = (g: Group) => hasRole('operator') && g.members === 0 && (
+    <DialogButton
+      label="Delete…" title="Delete the backlog" verb="Delete backlog" typed={g.name} danger
+      run={async () => { await callApi('POST', 'shared-groups/delete', { name: g.name }); return 'Backlog deleted.' }}
+    >
+      <p>Deletes the backlog and its {count(g.depth)} messages, and stores no further messages for the group. This cannot be undone.</p>
+    </DialogButton>
+  )
   const redrive = (g: Group) => hasRole('operator') && g.depth > 0 && /^\$share\/[^/]*\$dlq\//.test(g.name) && (
     <DialogButton
       label="Redrive…" title="Redrive the dead letters" verb="Redrive"
@@ -50,7 +58,7 @@ export function Groups({ route }: { route: Route }) {
               { head: 'In flight', num: true, wide: true, cell: (g) => countCell(g.in_flight) },
               { head: 'Dropped', num: true, wide: true, cell: (g) => countCell(g.dropped, brief) },
               { head: 'Size', num: true, wide: true, cell: (g) => countCell(g.bytes, bytes) },
-              { head: 'Actions', cell: (g) => <>{redrive(g)} {purge(g)}</> },
+              { head: 'Actions', cell: (g) => <>{redrive(g)} {purge(g)} {remove(g)}</> },
             ]}
             empty={search ? 'No group matches.' : <>No group has a backlog. One gets it when a persistent session subscribes to <code>$share/GROUP/FILTER</code> with QoS 1 or 2.</>}
           />

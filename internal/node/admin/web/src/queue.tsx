@@ -38,6 +38,7 @@ export function QueueView({ route }: { route: Route }) {
             <Figure name="Depth" note={most ? `limit ${brief(most)}` : 'pending messages'} alarm={most > 0 && q.depth >= 0.9 * most}>{brief(q.depth)}</Figure>
             <Figure name="In flight" note="awaiting acknowledgment">{brief(q.in_flight)}</Figure>
             {!letters && <Figure name="Dead letters" alarm={q.dead_letters > 0}>{brief(q.dead_letters)}</Figure>}
+            {q.unmatched > 0 && <Figure name="Unmatched" note="by any consumer group" alarm>{brief(q.unmatched)}</Figure>}
             <Figure name="Stored messages" note={q.oldest ? <>{bytes(q.bytes)}, oldest <Age of={q.oldest} /></> : bytes(q.bytes)}>{brief(q.messages)}</Figure>
             <Figure name="Dropped" note="by limits and purges">{brief(q.dropped)}</Figure>
             <Figure name="Delivery" note={q.paused ? 'messages stay queued' : undefined}>{q.paused ? <span class="warn">paused</span> : 'active'}</Figure>

@@ -16,6 +16,7 @@ export interface Queue {
   messages: number
   depth: number
   bytes: number
+  unmatched: number
   in_flight: number
   dead_letters: number
   dropped: number

@@ -8,7 +8,7 @@ import { DialogButton, Field, Input, Table } from './ui'
 type Value = string | number | boolean | string[]
 
 const choices: Record<string, string[]> = {
-  overflow: ['reject', 'drop_oldest'],
+  overflow: ['reject', 'drop_oldest', 'auto'],
   dispatch: ['shared', 'key_ordered'],
   retention: ['work', 'log'],
   replica_sync: ['quorum', 'all', 'leader'],
@@ -24,7 +24,9 @@ export function Settings({ q }: { q: Queue }) {
   const hasRole = useHasRole()
   const { data: api } = useData<OpenApiDocument>('openapi.json') // provides the description of each setting
   const describe = (key: string) => api?.components.schemas.NewQueue.properties.settings.properties[key]?.description
-  const settings = Object.entries(q.settings ?? {}).filter(([key]) => key !== 'paused')
+  const { max_bytes_auto: isAuto, ...given } = q.settings ?? {}
+  // The size is edited as text, because it may be auto.
+  const settings = Object.entries<Value>({ ...given, max_bytes: isAuto ? 'auto' : String(given.max_bytes) }).filter(([key]) => key !== 'paused')
   const change = settings.filter(([key]) => key !== 'partitions')
   return (
     <>

@@ -89,7 +89,7 @@ const advice: Record<string, string> = {
   disk_full: 'Free up space on the disk that holds node.data_dir, or enlarge the disk.',
   unavailable: 'Try again in a moment. The Cluster page shows which nodes are down.',
   unknown: 'Check whether the operation succeeded before you retry.',
-  full: 'Consume from the queue, or raise its max_depth or max_bytes.',
+  full: 'Consume from the queue, or purge it.',
   quota: 'Delete unused queues, or raise queues.max_queues.',
   conflict: 'Reload the page to see the current state.',
   too_large: 'Reduce the size of the request.',
