@@ -92,6 +92,7 @@ func (r *reclaimer) freeLog(_ context.Context, isQuiet bool) (hasMore bool, err 
 func (r *reclaimer) freeTables(ctx context.Context, isQuiet bool) (hasMore bool, err error) {
 	tables := r.Sessions.Tables
 	before := tables.Usage()
+	tables.SetFreeSpace(r.WAL.FreeBytes() - r.minFree)
 	hasMore, err = tables.Reclaim(ctx, isQuiet, r.WAL.Full())
 	if flushes := tables.Flushes(); flushes != r.flushes || tables.Usage() != before {
 		r.flushes = flushes

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -20,6 +21,9 @@ import (
 const (
 	// A shard is measured once it has had one removal for this many records.
 	recordsPerRemoval = 4
+	// tightDivisor replaces recordsPerRemoval, and the divisor of Store.listWasteful, after
+	// Store.SetFreeSpace has reported little space.
+	tightDivisor = 8
 	// maxMeasurementAge is the time after which a single removal is enough, even under load.
 	maxMeasurementAge = 10 * time.Minute
 	// maxMeasurementPause limits the pause between measurements, which doubles each time that they
@@ -165,7 +169,14 @@ type reclaimState struct {
 	readyAt  time.Time // when earlier measurements are within measurementRate again
 	pause    time.Duration
 	resumeAt time.Time // end of the pause
+
+	isTight atomic.Bool // see Store.SetFreeSpace
 }
+
+// SetFreeSpace tells Reclaim how many bytes the tables may still grow. If that is less than their
+// size, Reclaim frees dead records early, and also under load. Sessions at their share of the disk
+// drop as much as is added, and would otherwise fill the rest of it with dead records.
+func (s *Store) SetFreeSpace(bytes int64) { s.reclaiming.isTight.Store(bytes < s.fileBytes.Load()) }
 
 // Reclaim does the next steps in freeing the space of dead records, and of the log entries that
 // hold commands. Call it about once a second, but not concurrently. isQuiet tells it that the node
@@ -219,6 +230,9 @@ func (s *Store) reclaim(ctx context.Context, isQuiet, isFull bool) (hasMore bool
 		return true, s.measureTables()
 	} else if len(due) > 0 && !hasMore {
 		r.pause = min(max(2*r.pause, time.Second), maxMeasurementPause)
+		if r.isTight.Load() {
+			r.pause = time.Second
+		}
 		r.resumeAt = time.Now().Add(r.pause)
 	}
 	if s.WriteError() != nil && s.db.Metrics().Compact.NumInProgress == 0 {
@@ -257,13 +271,17 @@ func (s *Store) listUnmeasured(isQuiet, isFull bool) (due []int, hasMore bool) {
 	// A compaction frees nothing while sessions are loading, because their views keep the old
 	// tables on disk.
 	isConvenient := isQuiet && !now.Before(r.resumeAt) && len(s.views.list()) == 0
+	perRemoval := int64(recordsPerRemoval)
+	if r.isTight.Load() {
+		isConvenient, perRemoval = !now.Before(r.resumeAt) && len(s.views.list()) == 0, tightDivisor
+	}
 	for _, m := range s.machines {
 		var last measurement
 		var since recordChanges
 		var tableBytes int64
 		m.usage.update(func() { last, since, tableBytes = m.usage.last, m.usage.since, m.usage.tableBytes })
 		isNew := last.at.IsZero() && tableBytes > 0
-		mayHaveShrunk := isNew || isWorthwhile && recordsPerRemoval*since.storedRemovals >= max(1, last.records+since.added)
+		mayHaveShrunk := isNew || isWorthwhile && perRemoval*since.storedRemovals >= max(1, last.records+since.added)
 		// A blob becomes dead when the last reference to it is removed from another shard, so the
 		// blob shard's own removals are not a sufficient signal.
 		if m.shard == blobShard {
@@ -341,7 +359,7 @@ func (s *Store) writeForMeasurement(shard int) error {
 	return s.WriteShard(shard)
 }
 
-// listWasteful returns the shards to compact. Unless the disk is full, it returns none until their
+// listWasteful returns the shards to compact. While the disk has room, it returns none until their
 // dead bytes reach three quarters of all live bytes, so that compactions write little more than
 // they free.
 func (s *Store) listWasteful(isFull bool) (shards []int) {
@@ -349,6 +367,8 @@ func (s *Store) listWasteful(isFull bool) (shards []int) {
 	divisor := int64(2)
 	if isFull {
 		divisor = 16
+	} else if s.reclaiming.isTight.Load() {
+		divisor = tightDivisor
 	}
 	for _, m := range s.machines {
 		dead, live := m.usage.findDead()

@@ -102,3 +102,22 @@ func TestImportOnFullDiskWritesDifferences(t *testing.T) {
 		t.Errorf("the imports wrote %d bytes", ingested)
 	}
 }
+
+// With little free space, dead records are freed although the node is busy and most are live.
+func TestTightDiskIsReclaimedUnderLoad(t *testing.T) {
+	_, s := openRefusing(t, 256<<10, slog.New(slog.DiscardHandler))
+	defer s.Close()
+	retainRandom(t, s.Machine(1), 1000)
+	if _, err := s.Reclaim(t.Context(), true, true); errors.Join(err, s.Sync(), s.compactShards(t.Context(), 1, 1)) != nil {
+		t.Fatal("failed to write the first tables", err)
+	}
+	retainRandom(t, s.Machine(1), 240)
+	if err := errors.Join(s.Sync(), s.measureTables()); err != nil {
+		t.Fatal(err)
+	}
+	await(t, "the tables shrink", func() bool {
+		s.SetFreeSpace(900 << 10)
+		_, err := s.Reclaim(t.Context(), false, false)
+		return err == nil && s.Usage().Files < 1150<<10
+	})
+}
