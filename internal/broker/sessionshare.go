@@ -16,9 +16,11 @@ import (
 )
 
 const (
-	// The sessions are measured at shareInterval once they have used busyShare of the disk share
-	// or the memory budget, and otherwise at every idleShareTicks-th interval.
-	shareInterval, busyShare, idleShareTicks = time.Second, 0.5, 5
+	// The sessions are measured at busyShareInterval once they have used busyShare of the disk
+	// share or the memory budget, and otherwise at shareInterval.
+	shareInterval, busyShareInterval, busyShare = 5 * time.Second, time.Second, 0.5
+	// levelInterval is how often the feature level is checked while limits wait for it.
+	levelInterval = 100 * time.Millisecond
 	// minTrimmedBytes is the size of a node's queued messages below which the disk share drops
 	// none.
 	minTrimmedBytes = 4 << 20
@@ -74,19 +76,26 @@ func (s *SessionShare) Status() ShareStatus { return *cmp.Or(s.status.Load(), ne
 
 // run measures and limits the sessions until stop is closed.
 func (s *SessionShare) run(stop <-chan struct{}) {
-	tick := time.NewTicker(shareInterval)
+	b, tick := s.b, time.NewTicker(busyShareInterval)
 	defer tick.Stop()
-	for skipped := idleShareTicks; ; {
+	defer b.clock.SlowWhenIdle(tick, busyShareInterval)()
+	for measuredAt := int64(0); ; {
+		b.followFeatureLevel()
+		var checkLevel <-chan time.Time
+		if b.settings.pending.Load() != nil {
+			checkLevel = time.After(levelInterval)
+		}
 		select {
 		case <-stop:
 			return
+		case <-checkLevel:
+			continue
 		case <-tick.C:
 		}
-		s.b.followFeatureLevel()
-		disk := s.readDisk()
-		if skipped++; skipped >= idleShareTicks || disk.IsShort || max(disk.used(), s.Status().Memory) >= busyShare {
-			s.enforce(disk, s.memoryBudget(), s.b.clock.Now())
-			skipped = 0
+		disk, now := s.readDisk(), b.clock.Now()
+		if now-measuredAt >= shareInterval.Milliseconds() || disk.IsShort || max(disk.used(), s.Status().Memory) >= busyShare {
+			s.enforce(disk, s.memoryBudget(), now)
+			measuredAt = now
 		}
 	}
 }
