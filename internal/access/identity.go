@@ -54,6 +54,7 @@ type ClientIdentity struct {
 	grantedTenant string         // from the HTTP response or the database row
 	// blankAttributes names the claims and attributes that were present but had no usable value.
 	blankAttributes []string
+	hadPassword     bool // see StoredIdentity
 }
 
 // Method is the way in which a client was authenticated. Its values are sent to other nodes.

@@ -231,13 +231,17 @@ func (m *loginMethods) reviewBindings(p *ClientIdentity, u *users.User) error {
 	if id, replaces := m.replacedID(p); replaces && id != p.ClientID {
 		return errNoNameForID
 	}
-	if t := m.bindings.clientID; t != nil && !p.IsExempt() {
-		v := &templateValues{ClientIdentity: new(*p)}
-		if rest, ok := strings.CutPrefix(p.ClientID, t.expand(v, nil)); !ok || t.lacksValue(v) || rest != "" && !m.bindings.allowsSuffix {
-			return errUnboundID
-		}
+	if m.bindings.clientID != nil && !p.IsExempt() && !m.bindings.allowsID(p) {
+		return errUnboundID
 	}
 	return nil
+}
+
+// allowsID reports whether the client's ID matches b.clientID, which must not be nil.
+func (b *bindings) allowsID(p *ClientIdentity) bool {
+	v := &templateValues{ClientIdentity: new(*p)}
+	rest, ok := strings.CutPrefix(p.ClientID, b.clientID.expand(v, nil))
+	return ok && !b.clientID.lacksValue(v) && (rest == "" || b.allowsSuffix)
 }
 
 // MayHaveTenant reports whether a user that has logged in outside any listener has a tenant, or

@@ -78,6 +78,17 @@ type RetainedAuthorCheck interface {
 	StillMay(author string, topic []byte, qos byte, retain bool) bool
 }
 
+// SessionOwnerCheck is an optional interface for an Access that lets a client replace the session
+// of another user although it holds undelivered messages. Its methods must not block, and must be
+// safe for concurrent use.
+type SessionOwnerCheck interface {
+	// IsUserGone reports whether the last client of a session could no longer resume it.
+	IsUserGone(owner *ClientIdentity) bool
+	// IsBoundToClientID reports whether the client ID of p is reserved for p, and not for the user
+	// named rival.
+	IsBoundToClientID(p *ClientIdentity, rival string) bool
+}
+
 // RightsRestorer is an optional interface for an Access whose rights outlive a restart. Rights that
 // have a method Encode() string are stored with their session.
 type RightsRestorer interface {

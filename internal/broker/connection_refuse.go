@@ -168,7 +168,11 @@ func (c *Connection) refuseConnect(w *Worker, err error, p *mqtt.Connect) {
 			id = tenant.Prefix // an outsider must not appear among a tenant's errors
 		}
 	}
-	wait := c.recordRefusal(w, "connect refused", id, code, true, "detail", detail)
+	what := "connect refused"
+	if errors.Is(err, errSessionHeld) {
+		what = insight.SessionHeld
+	}
+	wait := c.recordRefusal(w, what, id, code, true, "detail", detail)
 	if p == nil {
 		reason = "" // the client's Maximum Packet Size is unknown
 	}

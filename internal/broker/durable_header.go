@@ -71,6 +71,8 @@ func (d *durableSession) takeHeader() session.Snapshot {
 	d.headerChanged = false
 	head := d.c.sess.Head()
 	head.User = d.c.user()
+	x := d.c.readRare()
+	head.HasPasswordUser = x.packed != "" || x.full != nil && x.full.HasPasswordUser()
 	d.b.Access.storeRights(d.c, &head)
 	head.Token, head.LastSeen = d.token, d.lastSeen
 	if d.c.hasFlag(deadlinesSuspended) {

@@ -136,6 +136,9 @@ func (h *handshake) takeOver(w *Worker) error {
 	if h.inUseByOtherUser(client) {
 		return errClientIDInUse
 	}
+	if err := h.checkHeldSession(w, client); err != nil {
+		return err
+	}
 	h.wait(stepAttach)
 	w.b.loops[client.loopIndex()].Post(&sessionTakeover{c: client, to: h.c, user: h.c.rare.user})
 	return nil
@@ -186,8 +189,9 @@ func (c *Client) isReachable() bool {
 }
 
 // ownedByOtherUser reports whether the client's session belongs to a different user than the one
-// logged in on this connection. The connection then gets a new session, so that a user never
-// receives another user's messages. The caller must hold the client's mutex.
+// logged in on this connection. Unless checkHeldSession refuses it, the connection then gets a new
+// session, so that a user never receives another user's messages. The caller must hold the client's
+// mutex.
 func (h *handshake) ownedByOtherUser(client *Client) bool {
 	return BlocksTakeover(client.user(), h.loginUser())
 }

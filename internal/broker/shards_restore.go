@@ -269,13 +269,14 @@ func (r *shardRestorer) Session(sid uint64, n *session.Snapshot) error {
 // displace removes a registered client that has the identifier of a stored session. A CONNECT in
 // progress then looks the client up again. displace returns false if the registered client is
 // newer: it is connected, or it has a later stored session. As an exception, another user's clean
-// session does not replace a stored session whose connection can be reattached. That user was
-// accepted by an unprobed connect (see handshake_unprobed.go), and is disconnected.
+// session does not replace a stored session that holds messages or whose connection can be
+// reattached. That user was accepted by an unprobed connect (see handshake_unprobed.go), and is
+// disconnected.
 func (r *shardRestorer) displace(c *Client, sid uint64, n *session.Snapshot) bool {
 	isStored := func(c *Client) bool { return c.durable != nil && c.durable.shard == r.shard }
 	removed := r.b.clients.remove(c, func(c *Client) bool {
 		if c.activeConn != nil {
-			return c.durable == nil && n.Token != 0 && BlocksTakeover(n.User, c.user())
+			return c.durable == nil && BlocksTakeover(n.User, c.user()) && (n.Token != 0 || r.b.Access.holdsStoredSession(n, c))
 		}
 		return !isStored(c) || c.durable.sid < sid
 	})
@@ -301,8 +302,8 @@ func (r *shardRestorer) newClient(sid uint64, n *session.Snapshot) *Client {
 	b, shard := r.b, r.shard
 	memory := new(durableClient)
 	c := &memory.client
-	if t, id := tenant.Split(n.ClientID); n.User != "" || t != "" {
-		c.ensureRare().full = &ClientIdentity{ClientID: id, User: n.User, Tenant: t}
+	if t, _ := tenant.Split(n.ClientID); n.User != "" || t != "" {
+		c.ensureRare().full = storedIdentity(n)
 	}
 	if len(n.Subscriptions) > 0 {
 		first := &memory.state.session.firstSubscription

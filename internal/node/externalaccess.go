@@ -80,6 +80,16 @@ func (a *externalAccess) StillMay(author string, topic []byte, qos byte, retain 
 	return a.builtin.StillMay(author, topic, qos, retain)
 }
 
+// IsUserGone implements broker.SessionOwnerCheck.
+func (a *externalAccess) IsUserGone(owner *broker.ClientIdentity) bool {
+	return a.builtin.IsUserGone(owner)
+}
+
+// IsBoundToClientID implements broker.SessionOwnerCheck.
+func (a *externalAccess) IsBoundToClientID(p *broker.ClientIdentity, rival string) bool {
+	return a.builtin.IsBoundToClientID(p, rival)
+}
+
 // withExternalRights restricts acl by the rights that the embedding program granted to p. A nil
 // Rights value allows everything.
 func withExternalRights(acl broker.Rights, p *broker.ClientIdentity) broker.Rights {

@@ -204,6 +204,10 @@ const (
 	NotAcknowledged  = "nothing acknowledged"
 )
 
+// SessionHeld is the Refusal.What of a CONNECT that would have deleted the undelivered messages of
+// another user's session.
+const SessionHeld = "session belongs to another user"
+
 // Refusal summarizes repeated occurrences of one problem for one client. Connections that sent no
 // valid CONNECT are summarized by their address instead.
 type Refusal struct {

@@ -295,7 +295,7 @@ func (a *alarms) checkClients(now int64, troubles []insight.Refusal) {
 	seen, named := map[about]bool{}, map[string]int{}
 	for _, r := range troubles {
 		code, text := clientAlarm(&r)
-		often := r.Times >= repeatMinCount && r.Last-r.First < int64(r.Times)*repeatMaxIntervalMillis || r.What == insight.NotAcknowledged
+		often := r.Times >= repeatMinCount && r.Last-r.First < int64(r.Times)*repeatMaxIntervalMillis || r.What == insight.NotAcknowledged || r.What == insight.SessionHeld
 		if code == "" || r.Client == "" || !often || now-r.Last >= repeatAlarmMillis || seen[about{code, r.Client}] {
 			continue
 		}
@@ -319,6 +319,8 @@ func clientAlarm(r *insight.Refusal) (code, text string) {
 	switch {
 	case r.What == insight.TakenOver:
 		return "contested_client", fmt.Sprintf("two clients share this client ID and have disconnected each other %d times; latest takeover: %s", r.Times, r.Why)
+	case r.What == insight.SessionHeld:
+		return "contested_client", r.Why + ". Give each user its own client ID, or delete the session"
 	case r.What == insight.NotAcknowledged:
 		return "stuck_client", fmt.Sprintf("the client is connected but has stopped acknowledging messages (%s). The client must reconnect. Set limits.ack_timeout to disconnect such clients automatically", r.Why)
 	case r.What == insight.MessagesDropped && (r.Drop.Routine() || !r.To.IsClient()):

@@ -13,6 +13,8 @@ import (
 type Snapshot struct {
 	ClientID string
 	User     string // user that owns the session; set by the caller and ignored by Restore
+	// HasPasswordUser is true if User is known to be a built-in user. The caller sets it too.
+	HasPasswordUser bool
 	// Token identifies a connection that may be reattached to the session, or is 0. The session
 	// does not fill in Token or User; the caller sets both.
 	Token   uint64

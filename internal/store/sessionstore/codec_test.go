@@ -95,6 +95,7 @@ func TestHeadRoundTrip(t *testing.T) {
 		{ClientID: "c", Version: mqtt.V311, Expiry: 1, Rights: `{"id":"c"}`, AccessVersion: 300},
 		{ClientID: "bridge", Version: mqtt.V31, Bridge: true, Expiry: session.Never},
 		{ClientID: "c", User: "anna", Version: mqtt.V5, Bridge: true, Expiry: 1},
+		{ClientID: "c", User: "anna", HasPasswordUser: true, Version: mqtt.V5, Expiry: 1, Rights: "r"},
 		{ClientID: "", Version: mqtt.V5, Expiry: 1, EndsAt: 1<<63 - 1, WillAt: 9, Will: &session.Will{
 			Topic: []byte("w"), Props: []byte{1, 0}, Payload: []byte("gone"), QoS: 2, Retain: true, HasExpiry: true, Expiry: 5, Delay: 6,
 			Disconnect: message.DisconnectWindow{Earliest: 1, Latest: 1 << 60},

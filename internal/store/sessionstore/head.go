@@ -27,6 +27,7 @@ const (
 	tagWillDisconnect // earliest version uvarint | latest version uvarint
 	tagRights         // access version uvarint | encoded rights
 	tagExactExpiry    // no value
+	tagPasswordUser   // no value
 	tagUnknown        // the first undefined tag; decodeHead skips such fields
 )
 
@@ -65,6 +66,9 @@ func appendHead(dst []byte, n *session.Snapshot) []byte {
 	}
 	if n.IsExpiryExact {
 		dst = append(dst, tagExactExpiry, 0)
+	}
+	if n.HasPasswordUser {
+		dst = append(dst, tagPasswordUser, 0)
 	}
 	return dst
 }
@@ -143,6 +147,9 @@ func decodeField(n *session.Snapshot, tag byte, value []byte) bool {
 	switch tag {
 	case tagBridge:
 		n.Bridge = true
+		return r.Done()
+	case tagPasswordUser:
+		n.HasPasswordUser = true
 		return r.Done()
 	case tagUser:
 		n.User = string(value)
