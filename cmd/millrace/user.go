@@ -52,7 +52,7 @@ with "millrace config apply".`,
 		Args: argRange(0, 0),
 		RunE: func(c *cobra.Command, _ []string) error { return c.Help() },
 	}
-	c.AddCommand(userAddCommand(), userPasswordCommand(), userRemoveCommand(), userListCommand(), userImportCommand(), userExportCommand())
+	c.AddCommand(userAddCommand(), userPasswordCommand(), userRemoveCommand(), userPurgeCommand(), userListCommand(), userImportCommand(), userExportCommand())
 	return c
 }
 
@@ -270,19 +270,6 @@ func validatePassword(password []byte) ([]byte, error) {
 		return nil, fmt.Errorf("the password must be 1 to %d bytes long; no changes were made", maxPassword)
 	}
 	return password, nil
-}
-
-func userRemoveCommand() *cobra.Command {
-	u := new(userOptions)
-	return u.bind(&cobra.Command{
-		Use:     "remove NAME...",
-		Aliases: []string{"rm", "delete"},
-		Short:   "Remove users and disconnect their clients",
-		Args:    argRange(1, math.MaxInt),
-	}, func(names []string) error {
-		u.warnAboutMosquitto(true)
-		return u.apply(&users.Batch{Mode: users.ImportRemove, Columns: []string{"username"}, Rows: userRows(names, users.User{})})
-	})
 }
 
 func userListCommand() *cobra.Command {

@@ -71,6 +71,9 @@ A password in the file takes tens of milliseconds to hash, unless you pass --fas
 			return json.NewEncoder(u.c.OutOrStdout()).Encode(result)
 		}
 		fmt.Fprintf(u.c.ErrOrStderr(), "users changed: %d\n", result.Changed)
+		if o.Mode == users.ImportRemove {
+			u.reportQueued(namesOf(b))
+		}
 		if !o.Generate {
 			return nil
 		}

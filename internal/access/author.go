@@ -123,8 +123,8 @@ func (i *ClientIdentity) IsExempt() bool {
 }
 
 // AuthorChecker checks whether the author of a stored message may still publish it under the
-// current users and ACL rules. The message is a retained message, a will, or in a group's backlog.
-// It is safe for concurrent use.
+// current users and ACL rules. The message is a retained message or a will. It is safe
+// for concurrent use.
 type AuthorChecker struct {
 	logins *Authenticator
 	rules  *Rules

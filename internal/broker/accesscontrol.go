@@ -46,6 +46,8 @@ type AccessControl struct {
 	// hasRestrictedSubs is set once a shared subscription is restricted, which means that its
 	// client may not receive all of the messages that its filter matches.
 	hasRestrictedSubs atomic.Bool
+	// awaitsSweep is nil unless SweepRevoked may have work to do; see UseSweepState.
+	awaitsSweep func() bool
 }
 
 func (ac *AccessControl) init(b *Broker) {

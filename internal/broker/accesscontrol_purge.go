@@ -14,13 +14,12 @@ import (
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/internal/protocol/tenant"
-	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 )
 
 // Each node carries out a purge on its own data when it learns of the ban, when it starts and when
 // it takes over sessions. Retained messages are removed as if they had expired, so subscribers
 // receive nothing and a newer message of another client is never cleared. A matching message that
-// reaches the node later is withheld; see AccessControl.IsStillAuthorized.
+// reaches the node later is withheld; see AccessControl.IsWithdrawn.
 //
 // A purge outlives its ban, for the nodes that have missed it. Messages that a matching client
 // publishes after the ban carry the purge's number in their author, which exempts them.
@@ -208,18 +207,7 @@ func (ac *AccessControl) purgeSessions() {
 		}
 	}
 	b.Shards.loader.mu.Unlock()
-	b.clients.each(func(c *Client) {
-		if c.load() == 0 {
-			return
-		}
-		b.poller.Turn(func(t *netpoll.Turn) {
-			c.mu.Lock()
-			defer c.mu.Unlock()
-			if !c.hasFlag(dead) && ac.dropPurged(c, l) {
-				b.worker(t).MarkDirty()
-			}
-		})
-	})
+	ac.dropQueued(allShards, func(m *message.Message) bool { return ac.isPurgedBy(l, m) })
 }
 
 // dropPurged drops the messages of c that the bans in l purge, and reports whether there were any.

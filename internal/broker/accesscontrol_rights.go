@@ -117,8 +117,8 @@ func (c *Client) findWillAuthor(b *Broker, connection *Connection) string {
 	return c.author(b, connection)
 }
 
-// IsStillAuthorized reports whether the publisher of a stored message (retained, will or queued in
-// a session) is still allowed to publish it. If not, the message must not be delivered.
+// IsStillAuthorized reports whether the publisher of a stored message (retained or will) is still
+// allowed to publish it. If not, the message must not be delivered. See also IsWithdrawn.
 func (ac *AccessControl) IsStillAuthorized(m *message.Message) bool {
 	return ac.authorMayPublish(m.Author, m.Topic, m.QoS, m.Retain) && !ac.isPurged(m)
 }
@@ -335,18 +335,18 @@ func (ac *AccessControl) applyRights(w *Worker, c *Client, r Rights) (left []ses
 }
 
 // dropUnauthorized drops each queued message that the rights r do not allow the client to receive.
-// It also drops each one whose publisher is no longer authorized. The caller must hold c.mu.
+// It also drops each one that is withdrawn. The caller must hold c.mu.
 func (ac *AccessControl) dropUnauthorized(w *Worker, c *Client, r Rights) {
 	if r == nil && ac.authorCheck == nil && ac.bans.Load() == nil {
 		return
 	}
 	filters := c.findDeniedFilters()
-	if c.sess.DropUnauthorized(func(m *message.Message) bool {
+	if c.sess.ReviewQueue(func(m *message.Message) bool {
 		if c.isHidden(originalTopic(m.Topic)) || filters.excludes(m.Topic) {
 			return false
 		}
 		name := c.tenant().LocalTopic(originalTopic(m.Topic))
-		return (r == nil || KeepsQueued(r, name) || message.IsEndMarker(string(name))) && ac.IsStillAuthorized(m)
+		return (r == nil || KeepsQueued(r, name) || message.IsEndMarker(string(name))) && !ac.IsWithdrawn(m)
 	}) > 0 {
 		w.MarkDirty()
 	}

@@ -103,7 +103,7 @@ func (p *parkedMessages) release(w *Worker, c *Client, reattached bool) {
 // isAuthorized applies the rights of the reattached client, which an offline session may not know.
 func (p *parkedMessage) isAuthorized(b *Broker, c *Client) bool {
 	permits := func(s *subscription) bool { return s.Reach == session.ReachAll || c.mayReceive(s.Reach, p.m.Topic) }
-	if !b.Access.IsStillAuthorized(p.m) {
+	if b.Access.IsWithdrawn(p.m) {
 		return false
 	}
 	if s := c.sess.Subscription(p.filter); s != nil && permits(s) {

@@ -355,8 +355,8 @@ func TestSessionBelongsToItsUser(t *testing.T) {
 }
 
 // Stored messages are withheld once an ACL rule forbids their publisher to publish them. This
-// covers retained messages, wills published after a restart, and messages queued for offline
-// clients. Retained messages reappear when the permission is restored.
+// covers retained messages, and wills published after a restart, but not the messages queued for
+// offline clients. Retained messages reappear when the permission is restored.
 func TestStoredMessagesAreRecheckedAgainstPublisherRights(t *testing.T) {
 	cfg := config(t)
 	if err := users.Edit(filepath.Join(cfg.Node.DataDir, "users"), func(f *users.File) error {
@@ -423,6 +423,7 @@ func TestStoredMessagesAreRecheckedAgainstPublisherRights(t *testing.T) {
 	ben.Subscribe("left/#", 1)
 	ben.Quiet()
 	carl = join("carl", "c", wire.Connect{Props: away})
+	carl.Deliver("sent/late", "x")
 	carl.Deliver("sent/ben", "x")
 	carl.Quiet()
 	restart("rules:\n" + others)

@@ -32,8 +32,8 @@ func joinExempt(t *testing.T, n *Node, listener string, p wire.Connect) *wire.Co
 	return c
 }
 
-// ACL rules do not withdraw the messages of an exempt publisher, but do withdraw those of an
-// anonymous client of an ordinary listener that has the same client ID.
+// ACL rules do not withhold the retained messages of an exempt publisher, but do withhold those of
+// an anonymous client of an ordinary listener that has the same client ID.
 func TestExemptPublishersAreNotRechecked(t *testing.T) {
 	for _, listener := range []string{"open", connectorListenerName("far"), adminListenerName} {
 		t.Run(listener, func(t *testing.T) {
@@ -53,6 +53,7 @@ func TestExemptPublishersAreNotRechecked(t *testing.T) {
 			exempt.Publish(wire.Publish{Topic: "data/reloaded", Payload: "2", QoS: 1})
 
 			away = join(t, n.Node, "reader-away", true)
+			away.Deliver("data/revoked", "x")
 			away.Deliver("data/kept", "1")
 			away.Deliver("data/reloaded", "2")
 			reader := join(t, n.Node, "reader", false)

@@ -39,6 +39,7 @@ func (n *Node) openBans() {
 		n.ledger.Reset(t, deletion)
 		n.broker.Tenants.ForgetDiagnostics(t)
 	})
+	n.startRevocationSweep()
 }
 
 func usersOf(f *users.File, t tenant.ID) []*users.User {

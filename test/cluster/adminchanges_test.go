@@ -36,7 +36,7 @@ type adminCheck struct {
 // adminChecks must cover every operation of the admin API other than GET.
 var adminChecks = []adminCheck{
 	{"keys", (*adminRig).checkKeys, false, []string{"POST keys/{key}", "DELETE keys/{key}"}},
-	{"users", (*adminRig).checkUsers, false, []string{"PUT users/{user}", "DELETE users/{user}", "POST user-import", "POST login", "DELETE login"}},
+	{"users", (*adminRig).checkUsers, false, []string{"PUT users/{user}", "DELETE users/{user}", "DELETE user-messages", "POST user-import", "POST login", "DELETE login"}},
 	{"rules", (*adminRig).checkRules, false, []string{"PUT access/rules", "POST config"}},
 	{"invalidation", (*adminRig).checkInvalidation, false, []string{"POST access/invalidate"}},
 	{"bans", (*adminRig).checkBanAndPurge, false, []string{"PUT bans/{kind}/{value}", "DELETE bans/{kind}/{value}"}},
@@ -277,6 +277,11 @@ func (r *adminRig) checkUsers() {
 	r.send(r.by, login.Token, "DELETE login", "")
 	r.expectToken(login.Token, http.StatusUnauthorized)
 	c := r.join(r.other, wire.Connect{Version: wire.V5, ClientID: "clara", Clean: true, Username: new("clara"), Password: new("new")})
+	c.Publish(wire.Publish{Topic: "of-clara", Payload: "x", QoS: 1, Retain: true})
+	r.change("DELETE user-messages?user=clara", "")
+	if got := r.read("retained?filter=of-clara"); strings.Contains(got, "of-clara") {
+		r.t.Errorf("a purged message is still retained: %s", got)
+	}
 	r.change("DELETE users/clara", "")
 	expectClosed(c)
 }

@@ -192,7 +192,7 @@ func (w *worker) deliverToMember(cs *consumer, p *queues.Partition, d *partition
 	if !c.MayReceive(cs.sub, m.Topic) || cs.sub.QoS == 0 && d.Time < cs.presentSince {
 		return partition.Denied
 	}
-	if !w.all.b.Access.IsStillAuthorized(m) {
+	if w.all.b.Access.IsWithdrawn(m) {
 		w.ReportDrop(drop.Event{Reason: drop.NotAuthorized, To: cs.destination(), Message: m})
 		return queues.MessageExpired
 	}

@@ -211,7 +211,7 @@ func (t *Table) Standalone(staysCluster bool) *Table {
 	alone.Documents = maps.Clone(t.Documents)
 	if !staysCluster {
 		maps.DeleteFunc(alone.Documents, func(name string, _ ConfigDocument) bool {
-			return !strings.HasPrefix(name, FilePrefix) && !slices.Contains([]string{HistoryDeletions, Bans, APIKeys, Users}, name)
+			return !strings.HasPrefix(name, FilePrefix) && !slices.Contains([]string{HistoryDeletions, Bans, APIKeys, Users, RevocationSweep}, name)
 		})
 	}
 	for _, r := range t.Queues {

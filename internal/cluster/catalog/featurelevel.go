@@ -29,6 +29,7 @@ func (t *Table) raiseLevel(c *RaiseLevel) error {
 		return feature.Unsupported(c.Level, ErrCommand)
 	}
 	if t.Level < feature.Keep && c.Level >= feature.Keep {
+		t.beginRevocationSweep()
 		t.adoptAutoLimits()
 	}
 	t.Level = max(t.Level, c.Level)

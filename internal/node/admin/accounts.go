@@ -6,6 +6,7 @@ import (
 	"crypto/sha256"
 	"encoding/hex"
 	"errors"
+	"fmt"
 	"iter"
 	"net/http"
 	"net/netip"
@@ -123,6 +124,7 @@ func (a *api) registerAccountEndpoints() {
 	registerStream(a, endpoint{request: "GET " + prefix + "user-export", role: Admin, summary: "Export users with their password hashes as CSV", timeout: noTimeout}, "text/csv", a.exportUsers)
 	registerAction(a, endpoint{request: "PUT " + u + "/{user}", role: Admin, summary: "Create or update a user; takes effect immediately", timeout: longTimeout}, a.setAccount)
 	registerAction(a, endpoint{request: "DELETE " + u + "/{user}", role: Admin, summary: "Delete a user and close the user's connections", timeout: longTimeout}, a.removeAccount)
+	a.registerUserMessageEndpoints()
 	registerJSON(a, endpoint{request: "GET " + r, role: Viewer, summary: "Get the ACL file"}, a.getRules)
 	registerJSON(a, endpoint{request: "PUT " + r, role: Admin, summary: "Validate, save and apply new ACL rules", maxBodyBytes: 1 << 20}, a.setRules)
 	registerJSON(a, endpoint{request: "GET " + prefix + "access/test", role: Viewer, summary: "Test a client's permissions and show the deciding ACL rule"}, a.testPermissions)
@@ -226,11 +228,28 @@ func (a *api) setAccount(ctx context.Context, in *struct {
 	})
 }
 
-func (a *api) removeAccount(ctx context.Context, in *UserParams) error {
+func (a *api) removeAccount(ctx context.Context, in *struct {
+	UserParams
+	Purge bool `query:"purge" doc:"Whether to also delete the user's retained and queued messages, like DELETE user-messages. Otherwise its queued messages are still delivered."`
+}) error {
+	if err := a.removeUser(ctx, in.User); err != nil || !in.Purge {
+		return err
+	}
+	if a.Member != nil { // the purge must follow the user's last message on every node
+		noteUnconfirmed(ctx, a.Replicas.AwaitNodes(ctx)...)
+	}
+	callerFromContext(ctx).addAuditField("purge", "true")
+	if err := a.purgeUsers(ctx, []string{in.User}); err != nil {
+		return fmt.Errorf(`the user was deleted, but the purge did not finish; repeat it with "millrace user purge": %w`, err)
+	}
+	return nil
+}
+
+func (a *api) removeUser(ctx context.Context, name string) error {
 	defer a.beginUpdate()()
 	return a.EditUsers(ctx, func(f *users.File) error {
-		if !f.Remove(in.User) {
-			return NotFound("user %s not found", in.User)
+		if !f.Remove(name) {
+			return NotFound("user %s not found", name)
 		}
 		return nil
 	})

@@ -201,6 +201,22 @@ func (l *List) Add(ctx context.Context, e Record) error {
 	})
 }
 
+// PurgeUsers purges what the named users have published so far, as a ban with Purge does, but bans
+// nobody. An existing ban stays in force. It needs a majority of the nodes.
+func (l *List) PurgeUsers(ctx context.Context, names []string) error {
+	return l.update(ctx, maxBytes, func(all []Record) []Record {
+		for _, name := range names {
+			e := Record{Kind: User, Value: name, Until: 1, Purge: true}
+			if i := slices.IndexFunc(all, e.hasKeyOf); i >= 0 {
+				all[i].Purge, all[i].PurgeNumber = true, 0
+			} else {
+				all = append(all, e)
+			}
+		}
+		return all
+	})
+}
+
 func (e *Record) hasKeyOf(other Record) bool { return e.Kind == other.Kind && e.Value == other.Value }
 
 // Remove deletes a ban and reports whether it existed. It needs a majority of the nodes.

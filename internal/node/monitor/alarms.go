@@ -28,9 +28,6 @@ type alarms struct {
 	minute  int64                // the minute when depths was last updated
 	// backlogs holds the connected clients that had a backlog at the last measurement.
 	backlogs map[string]slowClient
-	// filling holds, by client ID, the offline sessions whose queue is near its limit. Each value
-	// is the fraction of the limit that is in use.
-	filling map[string]float64
 	limits  limitWatch
 	losses  []lossRecord
 }

@@ -3,7 +3,7 @@ import { useEffect, useRef } from 'preact/hooks'
 import { Bans } from './bans'
 import { callApi, pathOf, withQuery } from './client'
 import { useData, useList } from './data'
-import { sentence } from './format'
+import { count, sentence } from './format'
 import { Keys } from './keys'
 import { useHasRole } from './me'
 import { NodeFilter, nodeOf } from './nodes'
@@ -133,11 +133,23 @@ function EditUser({ user }: { user?: User }) {
 }
 
 function RemoveUser({ name }: { name: string }) {
+  const remove = async (form: FormData) => {
+    await callApi('DELETE', withQuery(pathOf('users', name), { purge: form.has('purge') ? 'true' : undefined }))
+    return `User ${name} deleted.`
+  }
   return (
-    <DialogButton label="Delete…" title={`Delete user ${name}`} verb="Delete user" typed={name} danger run={async () => { await callApi('DELETE', pathOf('users', name)); return `User ${name} deleted.` }}>
-      <p>This user will no longer be able to connect.</p>
+    <DialogButton label="Delete…" title={`Delete user ${name}`} verb="Delete user" typed={name} danger run={remove}>
+      <p>This user will no longer be able to connect. <QueuedMessages user={name} /></p>
+      <label class="check"><input type="checkbox" name="purge" /> Also delete the user's queued and retained messages</label>
     </DialogButton>
   )
+}
+
+/** States how many messages of a user wait for delivery. */
+function QueuedMessages({ user }: { user: string }) {
+  const { data } = useData<{ queued: number; incomplete?: boolean }>(withQuery('user-messages', { user }))
+  if (!data?.queued) return <>Messages that it has published are still delivered.</>
+  return <>Its queued messages ({data.incomplete && 'at least '}{count(data.queued)}) are still delivered.</>
 }
 
 interface RuleFile {
