@@ -124,6 +124,7 @@ const (
 	makeMistake      stepKind = "a stranger sends"
 	watchEvents      stepKind = "a stranger watches the client events"
 	matchManyFilters stepKind = "a stranger publishes to many of its own filters"
+	claimClientIDs   stepKind = "another user claims the sessions that hold messages"
 )
 
 // The steps that move sessions and partitions.

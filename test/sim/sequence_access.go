@@ -27,6 +27,9 @@ const (
 
 const sequenceUser, sequencePassword = "device", "password of the simulation"
 
+// rivalUser has the same password, and uses the client IDs of sequenceUser.
+const rivalUser = "rival"
+
 // serviceAddress is the address of the HTTP authorization service.
 var serviceAddress = netip.AddrPortFrom(clientsHost, 9000)
 
@@ -37,7 +40,7 @@ func (r *sequenceRun) setUpAccess() (stop func()) {
 		// Neither call can fail for this password.
 		hash, _ := users.HashSCRAM([]byte(sequencePassword))
 		r.scram, _ = scram.SHA256.NewClient(sequenceUser, sequencePassword, "")
-		r.importUsers("upsert", fmt.Sprintf("username,password_hash\n%s,%q\n", sequenceUser, hash))
+		r.importUsers("upsert", fmt.Sprintf("username,password_hash\n%s,%q\n%s,%[2]q\n", sequenceUser, hash, rivalUser))
 		r.sleep(idleTime)
 	}
 	if !r.AsksService {
@@ -90,4 +93,36 @@ func (r *sequenceRun) suspendTenant(node int) model.Outcome {
 		}
 	}
 	return model.Unknown
+}
+
+// claimClientIDs has another user connect with the ID of each offline session that holds messages.
+// The next step waits, because the rival may replace a session once its client has emptied it.
+func (r *sequenceRun) claimClientIDs(s Step) {
+	holdsMessages := func(c *scriptedClient) bool {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		return r.model.HoldsMessages(c.Tenant, c.Name)
+	}
+	for _, c := range r.clients {
+		if !holdsMessages(c) {
+			continue
+		}
+		if r.sleep(time.Millisecond); !holdsMessages(c) { // the client may have had a step to take
+			continue
+		}
+		r.logEvent("", "another user connects to %s as %s with %s", nameOf(s.Node), c.Name, formatFields(s.Connect))
+		p := c.encodeConnect(s)
+		p.Username = new(rivalUser)
+		socket, _, err := r.open(r.nodes[s.Node], c.Tenant, p)
+		if err != nil {
+			continue
+		}
+		r.mu.Lock()
+		s.Connect.Client = c.Name
+		r.model.AcceptRival(s.Connect)
+		r.mu.Unlock()
+		_ = socket.SetReadDeadline(time.Now().Add(answerTime))
+		_, _ = socket.read() // stay connected while the stored session gets its next owner
+		_ = socket.Close()
+	}
 }

@@ -101,7 +101,7 @@ func (r *sequenceRun) open(m *Machine, tenant string, p wire.Connect) (*scripted
 	}
 	socket.(*conn).out.removeLimit()
 	s := &scriptedSocket{Conn: socket, in: bufio.NewReader(socket), version: p.Version, requests: map[uint16]*model.Operation{}, aliases: map[uint32]string{}}
-	if p.Username != nil && r.Login == withSCRAM && p.Version == wire.V5 {
+	if p.Username != nil && *p.Username == sequenceUser && r.Login == withSCRAM && p.Version == wire.V5 {
 		p.Password, p.Props = nil, append(p.Props, r.beginExchange(s)...)
 	}
 	s.send(p.Bytes())

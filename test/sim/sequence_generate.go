@@ -187,6 +187,10 @@ func (g *generator) addEpisode() {
 	if g.oneIn(2) {
 		g.Steps[len(g.Steps)-1].Gap = untilIdle
 	}
+	if n := len(g.Steps); g.Login != anonymous {
+		rival := model.Connect{CleanStart: n&1 != 0, Expiry: time.Duration(n>>1&1) * longExpiry}
+		g.Steps = append(g.Steps, Step{Kind: claimClientIDs, Node: n % g.Nodes, Connect: rival})
+	}
 }
 
 func (g *generator) add(s Step) {

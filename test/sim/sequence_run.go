@@ -184,6 +184,8 @@ func (r *sequenceRun) take(s Step) {
 	case s.Kind == makeMistake:
 		r.logStep(s)
 		r.pending.Go(func() { r.makeMistake(r.nodes[s.Node], s.Name) })
+	case s.Kind == claimClientIDs:
+		r.claimClientIDs(s)
 	case s.Kind == matchManyFilters:
 		r.logStep(s)
 		r.pending.Go(func() { r.matchManyFilters(r.nodes[s.Node]) })

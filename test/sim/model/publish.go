@@ -74,7 +74,9 @@ func (b *Broker) Acknowledge(m *Message, outcome Outcome) {
 			b.violate(RuleAccess, "%s is accepted, although %s may not publish it", m.Payload, m.from.Client)
 		}
 		outcome = Rejected
-	case outcome == Accepted && m.conn.V311 && b.mayBeDenied(denial, m.begin): // [MQTT-3.3.5-2]
+	case outcome == Accepted && (m.conn.V311 || m.from.V311 || m.losesOptions) && b.mayBeDenied(denial, m.begin):
+		// MQTT 3.1.1 acknowledges a denied message ([MQTT-3.3.5-2]), which makes a resend at QoS 2
+		// a duplicate.
 		outcome = Unknown
 	}
 	b.Answer(m.Operation, outcome)
@@ -98,7 +100,13 @@ func (b *Broker) settleUnacknowledged(m *Message) {
 // see guarantees.md, "Dropped messages".
 func (b *Broker) mayBeDropped(m *Message, to *client) bool {
 	return m.Expiry > 0 && b.now() > m.begin+m.Expiry-expirySlack || anyMayFollow(m.from.client.purges, m.begin) ||
-		b.mayBeDenied(Denial{m.from.Client, "publish", m.Topic}, m.begin) || b.mayBeDenied(Denial{to.name, "receive", m.Topic}, m.begin)
+		m.isWill && b.mayBeRevoked(m) || b.mayBeDenied(Denial{to.name, "receive", m.Topic}, m.begin)
+}
+
+// mayBeRevoked reports whether the publisher of m may have lacked the permission since it sent m.
+// That withholds a will or a retained message, but no queued message; see revoking-access.md.
+func (b *Broker) mayBeRevoked(m *Message) bool {
+	return b.mayBeDenied(Denial{m.from.Client, "publish", m.Topic}, m.begin)
 }
 
 // Delivery holds the fields of a PUBLISH that a client receives. A client reports a QoS 2 message

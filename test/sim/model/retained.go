@@ -49,7 +49,7 @@ func (b *Broker) LoseAllNodes() {
 // topic since the given time. nil stands for none.
 func (b *Broker) retainedValues(to *client, topic string, since time.Duration) []*Message {
 	values := b.retainedOf(to.tenant, topic).values(since, never)
-	if slices.ContainsFunc(values, func(m *Message) bool { return m != nil && b.mayBeDropped(m, to) }) {
+	if slices.ContainsFunc(values, func(m *Message) bool { return m != nil && (b.mayBeDropped(m, to) || b.mayBeRevoked(m)) }) {
 		values = append(values, nil)
 	}
 	return slices.DeleteFunc(values, func(m *Message) bool { return m != nil && m.isPurged(since) })
