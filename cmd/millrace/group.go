@@ -93,7 +93,7 @@ for the next subscriber. The group must have no subscriber, connected or offline
 
 func groupRedriveCommand() *cobra.Command {
 	var q adminCommand
-	return q.bind(&cobra.Command{
+	c := &cobra.Command{
 		Use: "redrive GROUP", Short: "Move a group's dead letters back to its backlog", Args: argRange(1, 1),
 		Long: `Move up to 10,000 dead letters of a group back to its backlog, oldest first. A message becomes a
 dead letter if workers keep losing their connections while they process it.
@@ -101,11 +101,13 @@ dead letter if workers keep losing their connections while they process it.
 The dead letters of $share/GROUP/FILTER are the backlog of $share/GROUP$dlq/FILTER. To read and
 remove them, subscribe to that filter with QoS 1.`,
 		Example: "  millrace group redrive '$share/workers/jobs'",
-	}, func(args []string) error {
+	}
+	return q.bind(c, func(args []string) error {
 		var r admin.Redriven
 		if err := q.call(q.ctx, http.MethodPost, sharedGroupsPath+"/redrive", admin.SharedGroupName{Name: args[0]}, &r); err != nil {
 			return err
 		}
+		reportExpiredLetters(c.ErrOrStderr(), r.Expired)
 		return q.printResult(r, "moved %s back to %s; %s left", pluralize(r.Moved, "message"), catalog.SourceOf(args[0]), pluralize(r.Left, "dead letter"))
 	})
 }

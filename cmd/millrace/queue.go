@@ -317,7 +317,8 @@ By default, the command redrives all dead letters that exist when it starts. Use
 select specific ones.
 
 Each message is stored in the source queue before it is removed from the dead-letter queue. It
-is redelivered only to the consumer group that failed to process it.
+is redelivered only to the consumer group that failed to process it. A message whose expiry has
+passed is reported, and stays in the dead-letter queue.
 
 If the source queue has no room, the command waits and reports its progress on standard error.
 You can interrupt it and run it again without losing messages.`,
@@ -340,12 +341,20 @@ You can interrupt it and run it again without losing messages.`,
 		if total.Stuck > 0 {
 			fmt.Fprintf(c.ErrOrStderr(), "skipped %s whose consumer group no longer exists or has another filter; subscribe with that group name and a matching filter, or purge the dead-letter queue\n", pluralize(total.Stuck, "dead letter"))
 		}
+		reportExpiredLetters(c.ErrOrStderr(), total.Expired)
 		if total.Moved+total.Dropped > 0 || err == nil {
 			text := "moved %s back to %s; %s left"
 			err = errors.Join(err, q.printResult(total, text, pluralize(total.Moved, "message"), source, pluralize(total.Left, "dead letter")))
 		}
 		return err
 	})
+}
+
+// reportExpiredLetters explains why a redrive has left expired dead letters, if there are any.
+func reportExpiredLetters(w io.Writer, count int) {
+	if count > 0 {
+		fmt.Fprintf(w, "skipped %s whose Message Expiry Interval has passed; to deliver one anyway, consume it and publish it again\n", pluralize(count, "dead letter"))
+	}
 }
 
 // redriveBatchSize is the maximum number of dead letters to redrive per request.
@@ -405,10 +414,11 @@ func (a *adminCommand) redrive(name string, limit int, chosen []queues.MessageID
 			err = errors.Join(err, f.decodePartialResult(&step))
 		}
 		did := step.Moved + step.Dropped
-		if chosen != nil { // the next request omits the stuck dead letters
-			did, step.Stuck = did+step.Stuck, total.Stuck+step.Stuck
+		if chosen != nil { // the next request omits the skipped dead letters
+			did += step.Stuck + step.Expired
+			step.Stuck, step.Expired = total.Stuck+step.Stuck, total.Expired+step.Expired
 		}
-		total.Stuck, total.Waiting = step.Stuck, step.Waiting
+		total.Stuck, total.Expired, total.Waiting = step.Stuck, step.Expired, step.Waiting
 		total.Moved += step.Moved
 		total.Dropped += step.Dropped
 		if err == nil || did > 0 {

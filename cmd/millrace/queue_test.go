@@ -108,7 +108,7 @@ func TestQueueCommands(t *testing.T) {
 	q.does("moved 1 message back to orders; 1 dead letter left", "redrive", "orders", "--limit", "1")
 	q.refuses("must be PARTITION:OFFSET", "redrive", "orders", "--letter", "1")
 	q.refuses("no such dead letter: partition 0, offset 0", "redrive", "orders", "--letter", "0:1", "--letter", "0:0")
-	q.does(`\{"moved":1,"dropped":0,"stuck":0,"left":0\}`, "redrive", "orders.dlq", "--letter", "0:1", "-o", "json")
+	q.does(`\{"moved":1,"dropped":0,"stuck":0,"expired":0,"left":0\}`, "redrive", "orders.dlq", "--letter", "0:1", "-o", "json")
 	q.does(`.*"dropped":0,"paused".*`, "show", "orders.dlq", "-o", "json")
 	q.consumes("g", "orders", "2")
 	q.until("orders", "messages", 0)

@@ -281,6 +281,9 @@ func (qs *Set) useLetterReserve(bytes int64) bool {
 	return qs.letterReserveUsed.Add(bytes) <= log.Reserve()/8
 }
 
+// HoldsDeadLetters reports whether q is the dead-letter queue of a queue or backlog.
+func (q *Queue) HoldsDeadLetters() bool { return holdsDeadLetters(q.Name) }
+
 // IsOverflowing reports whether q is a dead-letter queue that had no room for the last dead letter
 // from this node.
 func (q *Queue) IsOverflowing() bool { return q.overflowing.Load() }

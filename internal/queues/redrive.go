@@ -36,9 +36,11 @@ type MessageID struct {
 type RedriveRequest struct {
 	// Letters lists the dead letters to redrive. If nil, all dead letters present at the start are
 	// redriven, oldest first within each partition.
-	Letters   []MessageID
-	Limit     int           // maximum number of dead letters to process
-	TimeLimit time.Duration // no batch starts, and no wait continues, after this duration
+	Letters []MessageID
+	Limit   int // maximum number of dead letters to process
+	// TimeLimit ends a wait, and keeps further batches from starting. It does not end the search for
+	// the first dead letter that can leave, because each call starts at the oldest one.
+	TimeLimit time.Duration
 }
 
 // RedriveResult summarizes a call to Redrive.
@@ -46,7 +48,8 @@ type RedriveResult struct {
 	Moved   int    // dead letters moved back to the source queue
 	Dropped int    // dead letters dropped because all consumer groups had settled them
 	Stuck   int    // dead letters not moved because their consumer group is gone or excludes them
-	Left    uint64 // dead letters remaining in the dead-letter queue, including Stuck
+	Expired int    // dead letters not moved because their original expiry has passed
+	Left    uint64 // dead letters remaining in the dead-letter queue, including Stuck and Expired
 	Waiting bool   // the time limit ended a wait for room in the source queue
 }
 
@@ -63,6 +66,7 @@ const redrivePollInterval = 50 * time.Millisecond
 // Redrive moves dead letters back to their source queue. Each message is delivered only to the
 // consumer group that failed to process it. The dead-letter queue can have consumer groups of its
 // own. A dead letter that all of those groups have already settled is dropped instead of moved.
+// One whose original expiry has passed stays, because the source queue would drop it.
 //
 // The name of the dead-letter queue determines the source queue. A user property of each dead
 // letter names its consumer group. A message without that property, such as one published directly
@@ -96,8 +100,12 @@ func (qs *Set) Redrive(ctx context.Context, name string, o RedriveRequest) (r Re
 		return r, err
 	}
 	until := time.Now().Add(o.TimeLimit)
+	mayContinue := func() bool {
+		done := r.Moved + r.Dropped
+		return done < o.Limit && (time.Now().Before(until) || done == 0 && !r.Waiting)
+	}
 	for _, s := range stretches {
-		for at := s.first; err == nil && at < s.end && r.Moved+r.Dropped < o.Limit && time.Now().Before(until); {
+		for at := s.first; err == nil && at < s.end && mayContinue(); {
 			var list []StoredMessage
 			list, at, err = s.p.Peek(at, min(o.Limit-r.Moved-r.Dropped, redriveMessages), redriveBytes)
 			if len(list) == 0 {
@@ -216,6 +224,10 @@ func (p *Partition) redriveBatch(ctx context.Context, to *Queue, room redriveRoo
 			continue
 		}
 		m, group := p.originalMessage(k)
+		if m.Expires != 0 && m.Expires <= p.set.clock.Now() {
+			r.Expired++
+			continue
+		}
 		if slices.ContainsFunc(groups, func(g GroupStatus) bool { return g.Name == group && !g.Matches(m.Topic) }) {
 			r.Stuck++ // the source queue would drop it
 			continue

@@ -32,3 +32,26 @@ func TestRedriveRestoresExpiry(t *testing.T) {
 		}
 	}
 }
+
+// Expired dead letters stay, and do not keep a redrive from reaching the others in time.
+func TestRedriveLeavesExpiredDeadLetters(t *testing.T) {
+	const expired = 300 // more than one batch
+	r := newRig(t, nil)
+	r.consume(r.use("orders"), partition.GroupSpec{Name: "g"}, 1)
+	var props mqtt.UserProperties
+	for _, key := range []string{queues.PropReason, queues.PropQueue, queues.PropPartition, queues.PropOffset, queues.PropGroup} {
+		props = props.Append(key, "g")
+	}
+	letters := r.use("orders.dlq")
+	for range expired {
+		if _, _, err := letters.Publish(t.Context(), &partition.Message{Props: props.Append(queues.PropExpires, "1"), QoS: 1}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	r.store(letters, "", "lasting")
+	got, err := r.Redrive(t.Context(), "orders.dlq", queues.RedriveRequest{Limit: 1000})
+	if want := (queues.RedriveResult{Moved: 1, Expired: expired, Left: expired}); got != want || err != nil {
+		t.Errorf("got %+v, %v, want %+v", got, err, want)
+	}
+	r.want("after the redrive", "lasting#1")
+}

@@ -208,6 +208,10 @@ func (w *worker) deliverToMember(cs *consumer, p *queues.Partition, d *partition
 		w.options.More = &session.RareSubOptions{Source: cs, Claim: session.WonClaim()}
 	}
 	s := c.Session().Lease(w.Turn().Now(), m, &w.options, token)
+	if s.Reason == session.TooLarge && p.Queue().HoldsDeadLetters() {
+		m.Return()
+		return partition.Denied // a dead letter stays for a reader that can receive it
+	}
 	w.Send(c, m, &s)
 	m.Return()
 	w.noteDelivery(d, &s)
@@ -276,6 +280,7 @@ func (q *Queues) Unclaim(c *session.Claim, m *message.Message, done func(isKept 
 
 // settleMember ends a delivery from a backlog.
 func (w *worker) settleMember(cs *consumer, p *queues.Partition, token partition.LeaseToken, s session.SettledDelivery) {
+	how := queues.Done
 	switch {
 	// The session failed to store the message. Release it only after a delay, because it would
 	// otherwise be offered and refused again at once.
@@ -285,12 +290,14 @@ func (w *worker) settleMember(cs *consumer, p *queues.Partition, token partition
 			p.Wake()
 		})
 		return
+	case s.Code.IsError() && p.Queue().HoldsDeadLetters(): // it leaves only when it is acknowledged
+		how = queues.Denied
 	case s.Code.IsError(): // no other member may get it ([MQTT-4.8.2-6])
 		w.ReportDrop(drop.Event{Reason: drop.Rejected, To: cs.destination(), Topic: cs.member.Queue.Name, Count: 1})
 	}
 	now := w.Turn().Now()
 	cs.member.RecordSettlement(now)
-	p.Settle(token, queues.Done, now)
+	p.Settle(token, how, now)
 	if cs.isResized.Load() && cs.isResized.Swap(false) {
 		cs.member.AnnounceWindow()
 	}

@@ -21,6 +21,11 @@ func (w *worker) Deliver(p *queues.Partition, dc *queues.Consumer, d *partition.
 	m := &w.leased
 	qm := &d.Message
 	c := cs.client
+	// A dead letter needs an acknowledgement, and a group's QoS 2 message would leave its backlog
+	// before that.
+	if (qm.QoS == 0 || qm.QoS == 2 && cs.isMember()) && !cs.stream && p.Queue().HoldsDeadLetters() {
+		qm.QoS = 1
+	}
 	c.Lock()
 	defer c.Unlock()
 	cs.takeReservedTurn(w, p)
@@ -265,6 +270,9 @@ func (c *consumer) Settled(bw *broker.Worker, s session.SettledDelivery) {
 		how = queues.Retry
 		if s.Code == mqtt.PayloadFormatInvalid || s.Code == mqtt.TopicNameInvalid {
 			how, nextStep = queues.Rejected, "the message will not be redelivered"
+			if p.Queue().HoldsDeadLetters() {
+				nextStep = "the message stays in the dead-letter queue"
+			}
 		}
 		if c.stream {
 			nextStep = "the stream continues with the next message"

@@ -134,6 +134,8 @@ func (w *worker) validateSubscription(connection *broker.Connection, j *pendingQ
 	}
 	g.Name = cmp.Or(g.Name, defaultGroup)
 	switch n := len(g.Name); {
+	case !g.Stream && g.From.Kind != partition.Earliest && catalog.IsDeadLetterQueue(j.f.name):
+		return &mqtt.Error{Code: mqtt.ImplementationSpecificError, Reason: "the user property start would drop the earlier dead letters; remove it, or use $stream/" + name}
 	case !g.Stream && (g.Name == "." || g.Name == ".."):
 		return invalid("invalid consumer group name '" + g.Name + "': a group cannot be named '.' or '..', because these have a special meaning in URL paths")
 	case !g.Stream && n > queues.MaxGroupName:

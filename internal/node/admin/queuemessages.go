@@ -235,6 +235,7 @@ type Redriven struct {
 	// Stuck counts dead letters that remain because their original consumer group no longer exists,
 	// or has a filter that excludes them.
 	Stuck   int    `json:"stuck"`
+	Expired int    `json:"expired" doc:"Number of dead letters that remain because their original expiry has passed."`
 	Left    uint64 `json:"left"`
 	Waiting bool   `json:"waiting,omitempty" doc:"Whether the request ended while it waited for room in the source queue. Repeat the request to continue. Selected dead letters are processed in order, so omit as many as the response counts."`
 }

@@ -19,7 +19,7 @@ func (r *rig) listAcknowledged(m *Machine) (offsets []uint64) {
 // Acknowledged messages, and no dead letters, stay in the log and in snapshots until the checkpoint
 // releases them.
 func TestCheckpointRetainsAcknowledgedMessages(t *testing.T) {
-	r, rng := newRig(t, Settings{}), tier.NewRand(t)
+	r, rng := newRig(t, Settings{DeadLetters: true}), tier.NewRand(t)
 	id := r.group("g")
 	r.join("g", 1, 1000)
 	c := Checkpoint{Writer: 7, Retains: true}

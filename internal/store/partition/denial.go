@@ -3,10 +3,18 @@ package partition
 import "slices"
 
 // Members of a shared subscription can have different permissions. A message that one of them may
-// not receive goes to another, together with the waiting messages of its key.
+// not receive goes to another, together with the waiting messages of its key. So does a dead letter
+// that a member rejects.
 
 // maxDeferred limits deniedMessages.deferred, which is retried whenever a member gains capacity.
 const maxDeferred = 8192
+
+// hasRoomForDenials reports whether a group may deliver more messages, which could be denied too.
+// The readers of a dead-letter queue get a pause, until the members change, once they have rejected
+// limit messages.
+func (d *Dispatcher) hasRoomForDenials(c *groupDispatchState, limit int) bool {
+	return len(c.denied.deferred) < maxDeferred && (len(c.denied.unwanted) < limit || d.m.settings.DeadLetters)
+}
 
 // deniedMessages holds the messages of a consumer group that a member may not receive.
 type deniedMessages struct {

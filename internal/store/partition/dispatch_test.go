@@ -229,17 +229,26 @@ func TestNodePauseExtendsLeases(t *testing.T) {
 }
 
 func TestWithoutADeadLetterQueue(t *testing.T) {
-	r := newRig(t, Settings{MaxDeliveries: 1})
-	r.group("g")
-	r.join("g", 1, 10)
-	r.texts(0, 2)
-	got := r.pump()
-	r.d.Reject(got[0].Token)
-	r.d.Fail(got[1].Token)
-	want(t, "nothing comes again", len(r.pump()), 0)
-	r.commit()
-	info, _ := r.m.Group("g")
-	want(t, "dropped and counted", []uint64{info.Unsettled, info.DeadLetters, uint64(len(r.dead))}, []uint64{0, 2, 0})
+	for _, mode := range []DispatchMode{Shared, KeyOrdered, KeyPipelined} {
+		r := newRig(t, Settings{MaxDeliveries: 1, Dispatch: mode})
+		r.group("g")
+		first := r.join("g", 1, 10)
+		for i := range 4 {
+			r.publish(Message{Payload: fmt.Append(nil, i), QoS: 1, Key: KeyHash(i + 1)})
+		}
+		r.verdict = func(d *Delivery) OfferResult { return []OfferResult{Leased, Leased, Unfit, Unroutable}[d.Offset] }
+		got := r.pump()
+		r.d.Reject(got[0].Token)
+		r.d.Fail(got[1].Token)
+		want(t, "a rejected message does not return to its member", payloads(r.pump()), []string{"1>1#2"})
+		r.commit()
+		info, _ := r.m.Group("g")
+		want(t, "kept", []uint64{info.Unsettled, info.DeadLetters, uint64(len(r.dead))}, []uint64{4, 0, 0})
+		r.d.Leave(first)
+		r.verdict = nil
+		r.join("g", 2, 10)
+		want(t, "for the next member", slices.Sorted(slices.Values(payloads(r.pump()))), []string{"0>2#2", "1>2#2", "2>2#1", "3>2#1"})
+	}
 }
 
 func TestAtMostOnce(t *testing.T) {

@@ -477,6 +477,7 @@ func (d *Dispatcher) Memory() int64 {
 	messages, parked := d.leases.used, 0
 	for _, c := range d.groups {
 		messages += len(c.waiting) + len(c.ready) + len(c.inheritedFailures) + len(c.denied.by)
+		parked += len(c.denied.unwanted)
 		if c.keys != nil {
 			parked += len(c.keys.parked.nodes)
 		}

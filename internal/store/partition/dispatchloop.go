@@ -54,7 +54,7 @@ func (d *Dispatcher) deliver(c *groupDispatchState, now int64, budget *int) erro
 	}
 	c.retryDeferred()
 	waitingLimit := maxWaiting / max(1, len(d.m.groups))
-	for len(c.open) > 0 && *budget > 0 && d.leases.used < MaxLeases && len(c.waiting) < waitingLimit && len(c.denied.deferred) < maxDeferred {
+	for len(c.open) > 0 && *budget > 0 && d.leases.used < MaxLeases && len(c.waiting) < waitingLimit && d.hasRoomForDenials(c, waitingLimit) {
 		it, fresh, ok := c.peekNext(d.m.end)
 		if !ok {
 			return nil

@@ -86,6 +86,8 @@
 //   - A message is redelivered to a group only after Nack, Release, Fail, Leave, lease expiry, a
 //     leader change or a seek. A delivery does not count if the message was released or the member
 //     had not started on it. After MaxDeliveries deliveries, the message is dead-lettered.
+//   - A dead-letter queue drops no message that a member rejects or cannot receive. It offers the
+//     message to the other members, and again when a member joins.
 //   - Available messages are delivered in offset order, redeliveries first. A delayed message
 //     becomes available at its NotBefore time. It never blocks other messages, even under
 //     KeyOrdered.

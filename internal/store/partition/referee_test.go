@@ -42,6 +42,9 @@ type flight struct {
 	member *seat
 	reason DeadLetterReason
 	loose  bool // was in flight when the dispatch mode changed
+	// isRefused is set if a member has refused it, and there is no dead-letter queue. It must stay
+	// unsettled, but need not be offered again.
+	isRefused bool
 }
 
 type seat struct {
@@ -66,6 +69,8 @@ type court struct {
 	// late holds the offsets that had expired while a member had capacity. They stay expired even
 	// if MaxAge is raised later.
 	late map[uint64]bool
+	// refusedKeys holds the keys of refused messages. They can move to any member.
+	refusedKeys map[KeyHash]bool
 }
 
 func (r *referee) fault(format string, args ...any) {
@@ -119,6 +124,12 @@ func (r *referee) sync() {
 
 func (c *court) clear() {
 	c.flights, c.home, c.done, c.late = map[uint64]*flight{}, map[KeyHash]*seat{}, map[uint64]settleCause{}, map[uint64]bool{}
+	c.refusedKeys = map[KeyHash]bool{}
+}
+
+// isUnordered reports whether a refusal has taken the message m at offset o out of the usual order.
+func (c *court) isUnordered(o uint64, m *naiveMessage) bool {
+	return c.flights[o] != nil && c.flights[o].isRefused || c.keyed && m.Key != 0 && c.refusedKeys[m.Key]
 }
 
 func (r *referee) seat(group string, id uint64) *seat {
@@ -228,6 +239,9 @@ func (r *referee) checkDelivery(d *Delivery, g *naiveGroup, c *court, s *seat) {
 	}
 	m := &r.n.messages[d.Offset]
 	r.same(m, &d.Message, d.Time)
+	if c.isUnordered(d.Offset, m) {
+		return
+	}
 	keyed := c.keyed && m.Key != 0
 	if keyed && r.taken(c, m.Key) {
 		r.fault("%s gets %d while another message of its key is out", g.name, d.Offset)
@@ -242,7 +256,7 @@ func (r *referee) checkDelivery(d *Delivery, g *naiveGroup, c *court, s *seat) {
 		if r.over(earlier) {
 			c.late[o] = true // skipped permanently: it had expired while a member had capacity
 		}
-		if !r.available(g, o) || c.late[o] || c.keyed && (!keyed || earlier.Key != m.Key || earlier.NotBefore != 0 || fl != nil && fl.loose) {
+		if !r.available(g, o) || c.late[o] || c.isUnordered(o, earlier) || c.keyed && (!keyed || earlier.Key != m.Key || earlier.NotBefore != 0 || fl != nil && fl.loose) {
 			continue
 		}
 		r.fault("%s gets %d before %d", g.name, d.Offset, o)
@@ -277,7 +291,10 @@ func (r *referee) die(fl *flight, why DeadLetterReason) {
 	case r.groups[fl.group].stream:
 		r.close(fl, causeSettled)
 	case !r.n.s.DeadLetters:
-		r.close(fl, causeDeadLetter)
+		r.leave(fl)
+		c := r.groups[fl.group]
+		fl.stage, fl.isRefused = idle, true
+		c.refusedKeys[r.n.messages[fl.offset].Key] = true
 	default:
 		r.leave(fl)
 		fl.stage, fl.reason = dying, why
@@ -299,7 +316,7 @@ func (r *referee) release(fl *flight, begun bool) {
 
 // last reports whether a message has reached MaxDeliveries.
 func (r *referee) last(fl *flight) bool {
-	return r.n.s.MaxDeliveries > 0 && int64(fl.count) >= r.n.s.MaxDeliveries
+	return r.n.s.DeadLetters && r.n.s.MaxDeliveries > 0 && int64(fl.count) >= r.n.s.MaxDeliveries
 }
 
 // evacuated is the home of a key whose member has let a lease expire.
@@ -410,7 +427,7 @@ func (r *referee) after(home func(group string, key KeyHash) *GroupMember) {
 			if r.over(m) {
 				c.late[o] = true
 			}
-			if !r.available(g, o) || c.late[o] {
+			if !r.available(g, o) || c.late[o] || c.isUnordered(o, m) {
 				continue
 			}
 			if c.keyed && m.Key != 0 {

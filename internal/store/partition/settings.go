@@ -79,8 +79,8 @@ type Settings struct {
 	// up to BackoffMax. If BackoffMax is 0, the delay is constant.
 	Backoff    int64
 	BackoffMax int64
-	// DeadLetters is true if the queue has a dead-letter queue. Otherwise undeliverable messages
-	// are dropped and counted as lost.
+	// DeadLetters is true if the queue has a dead-letter queue. Otherwise MaxDeliveries has no
+	// effect, and a message that a member rejects or cannot receive stays for other members.
 	DeadLetters bool
 
 	// DedupWindow is the time during which a message's deduplication ID suppresses duplicates; 0

@@ -121,7 +121,7 @@ func (d *Dispatcher) lookup(t LeaseToken, state leaseState) uint32 {
 // exhausted reports whether a delivery count has reached MaxDeliveries.
 func (d *Dispatcher) exhausted(deliveries uint32) bool {
 	limit := d.m.settings.MaxDeliveries
-	return limit > 0 && int64(deliveries) >= limit
+	return limit > 0 && int64(deliveries) >= limit && d.m.settings.DeadLetters
 }
 
 // settleLease settles the message of lease n and frees the lease.
@@ -222,15 +222,16 @@ const deadLetterPause = 1000
 // makeDeadLetter starts dead-lettering the message of lease n. The message's key stays blocked
 // until the dead letter is stored, so that later messages cannot overtake it.
 func (d *Dispatcher) makeDeadLetter(c *groupDispatchState, n uint32, why DeadLetterReason) {
+	s := d.leases.at(n)
 	switch {
 	case c.stream:
 		d.settleLease(c, n, causeSettled)
 		return
-	case !d.m.settings.DeadLetters:
-		d.settleLease(c, n, causeDeadLetter)
+	case !d.m.settings.DeadLetters: // the message is a dead letter already, and stays for others
+		s.count++ // deny takes a delivery back
+		d.deny(c, n)
 		return
 	}
-	s := d.leases.at(n)
 	// Replicate the failure, because the dead-letter queue may stay full for a long time, and a new
 	// leader must not restart the delivery count.
 	if why == MaxDeliveries || why == Rejected {

@@ -36,7 +36,10 @@ export function Groups({ route }: { route: Route }) {
   const redrive = (g: Group) => hasRole('operator') && g.depth > 0 && /^\$share\/[^/]*\$dlq\//.test(g.name) && (
     <DialogButton
       label="Redrive…" title="Redrive the dead letters" verb="Redrive"
-      run={async () => `${count((await callApi<{ moved: number }>('POST', 'shared-groups/redrive', { name: g.name })).moved)} messages moved.`}
+      run={async () => {
+        const r = await callApi<{ moved: number, expired: number }>('POST', 'shared-groups/redrive', { name: g.name })
+        return `${count(r.moved)} messages moved.` + (r.expired ? ` ${count(r.expired)} skipped because they have expired.` : '')
+      }}
     >
       <p>Moves up to 10,000 dead letters back to the group's backlog. Its workers receive them again.</p>
     </DialogButton>

@@ -163,6 +163,7 @@ interface Redriven {
   moved: number
   dropped: number
   stuck: number
+  expired: number
   left: number
   waiting?: boolean
 }
@@ -183,14 +184,17 @@ async function redrive(dead: string, chosen: Message[], total: number, report: (
   const goal = letters.length || total
   let moved = 0
   let stuck = 0
+  let expired = 0
   for (let done = 0; ;) {
     const r = await callApi<Redriven>('POST', path, letters.length ? { letters: letters.slice(done) } : { limit: Math.min(goal - done, 1000) })
-    const step = r.moved + r.dropped + (letters.length ? r.stuck : 0)
+    const step = r.moved + r.dropped + (letters.length ? r.stuck + r.expired : 0)
     moved += r.moved
     stuck = r.stuck + (letters.length ? stuck : 0)
+    expired = r.expired + (letters.length ? expired : 0)
     done += step
     if (done >= goal || (step === 0 && !r.waiting) || !report(`${count(done)} of ${count(goal)} redriven.` + (r.waiting ? ' Waiting for room in the queue.' : ''))) {
-      return `${plural(moved, 'message')} redriven.` + (stuck ? ` ${count(stuck)} skipped because their consumer group no longer exists or has another filter.` : '')
+      return `${plural(moved, 'message')} redriven.` + (stuck ? ` ${count(stuck)} skipped because their consumer group no longer exists or has another filter.` : '') +
+        (expired ? ` ${count(expired)} skipped because they have expired.` : '')
     }
   }
 }
