@@ -70,7 +70,7 @@ func TestHostileNamesInQueueProperties(t *testing.T) {
 		r.joinAs("from "+name, name).Publish(wire.Publish{Topic: "$queue/" + queue, QoS: 1, ID: 1})
 		m := c.Expect(wire.PUBLISH)
 		c.Write([]byte{wire.PUBACK << 4, 3, byte(m.ID >> 8), byte(m.ID), 0x80})
-		c.Subscribe("$queue/"+queue+".dlq", 0)
+		c.Subscribe("$queue/"+queue+".dlq", 1)
 		got := map[string]string{}
 		for _, p := range c.Message().Props.All(wire.UserProperty) {
 			got[p.Key], _ = url.PathUnescape(p.Text)

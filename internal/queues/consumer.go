@@ -24,6 +24,7 @@ type Consumer struct {
 	explicitWindow atomic.Bool
 	subscribed     atomic.Bool  // Attach is allowed
 	settledAt      atomic.Int64 // node time of the last acknowledgement or rejection
+	since          atomic.Int64 // see SetSince
 
 	state subscriptionState // guarded by the mutex of subscriberCounts
 
@@ -40,6 +41,13 @@ func (c *Consumer) SetWindow(n int, own bool) {
 	c.window.Store(int32(n))
 	c.explicitWindow.Store(own)
 }
+
+// SetSince limits a consumer of a work queue to the messages that were stored at or after a node
+// time; see partition.Dispatcher.SetSince. Call it before Attach.
+func (c *Consumer) SetSince(time int64) { c.since.Store(time) }
+
+// Since returns the time that was passed to SetSince, or 0.
+func (c *Consumer) Since() int64 { return c.since.Load() }
 
 // Window returns the maximum number of messages in flight to the consumer. The limit applies to
 // each partition and to all partitions together.

@@ -314,6 +314,7 @@ func (p *Partition) join(i int) (ok bool) {
 		}
 		s.member.Name = s.consumer.Name
 	}
+	d.SetSince(s.member, s.consumer.Since())
 	d.SetSuspended(s.member, s.consumer.Window() == 0) // see remoteDetach
 	return true
 }

@@ -22,7 +22,8 @@ const (
 	// and the slot number that identifies the consumer on its node.
 
 	// Registers a consumer or updates its window. The body is the window as a uvarint, followed by
-	// the consumer group, its filter and Consumer.Name, each preceded by its length.
+	// the consumer group, its filter and Consumer.Name, each preceded by its length. Consumer.Since
+	// follows as a uvarint, unless it is 0. A leader of feature level 0 ignores it.
 	msgJoin  = 16
 	msgLeave = 17 // removes a consumer, or all of the node's consumers if the slot number is 0
 	// Ends a delivery. The body is the Raft term, the lease token, the Settlement and the

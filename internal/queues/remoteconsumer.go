@@ -51,8 +51,12 @@ func (p *Partition) handleConsumerMessage(node uint64, kind byte, r *wire.Decode
 	at := remoteConsumerID{node, r.Uvarint()}
 	switch kind {
 	case msgJoin:
-		if window, group, filter, name := int(r.Uvarint()), r.Text(), r.Text(), r.Text(); !r.Bad {
-			p.joinRemote(at, window, group, filter, name)
+		window, group, filter, name, since := int(r.Uvarint()), r.Text(), r.Text(), r.Text(), int64(0)
+		if len(r.Rest) > 0 {
+			since = int64(r.Uvarint())
+		}
+		if !r.Bad {
+			p.joinRemote(at, window, since, group, filter, name)
 		}
 	case msgDispatch:
 		p.handleDispatch(partition.KeyHash(at.number), r)
@@ -78,13 +82,14 @@ func (p *Partition) handleConsumerMessage(node uint64, kind byte, r *wire.Decode
 }
 
 // joinRemote allocates a slot for a remote consumer, or updates its window if it already has one.
-func (p *Partition) joinRemote(at remoteConsumerID, window int, group, filter, name string) {
+func (p *Partition) joinRemote(at remoteConsumerID, window int, since int64, group, filter, name string) {
 	p.mu.Lock()
 	if i, ok := p.mu.remotes.slots[at]; ok {
 		c := p.mu.slots[i].consumer
 		g := c.Owner.(*remoteConsumer)
 		g.full = g.full && window == 0
 		c.SetWindow(window, true)
+		c.SetSince(since)
 		joined := p.join(i)
 		p.mu.Unlock()
 		p.Wake()
@@ -104,6 +109,7 @@ func (p *Partition) joinRemote(at remoteConsumerID, window int, group, filter, n
 		c.Subscribe()
 	}
 	c.SetWindow(window, true)
+	c.SetSince(since)
 	p.mu.Lock()
 	g.sendBarrier(p)
 	p.mu.Unlock()

@@ -183,7 +183,11 @@ func (p *Partition) remoteJoin(i int) {
 // sendJoin sends msgJoin. If that fails, the consumer registers again when the link is back.
 func (p *Partition) sendJoin(s *consumerSlot, window int64) {
 	b := p.header(msgJoin, s.remote.number, uint64(window))
-	p.peers().Post(p.mu.remote.leader, wire.AppendBytes(wire.AppendBytes(wire.AppendBytes(b, s.consumer.Group), s.consumer.filter), s.consumer.Name))
+	b = wire.AppendBytes(wire.AppendBytes(wire.AppendBytes(b, s.consumer.Group), s.consumer.filter), s.consumer.Name)
+	if since := s.consumer.Since(); since != 0 {
+		b = binary.AppendUvarint(b, uint64(since))
+	}
+	p.peers().Post(p.mu.remote.leader, b)
 }
 
 // remoteDetach unregisters the consumer in slot i from the remote leader. If keep is set and the

@@ -186,10 +186,7 @@ func (q *Queues) StoreInBacklog(name string, m *message.Message, isResent bool, 
 func (w *worker) deliverToMember(cs *consumer, p *queues.Partition, d *partition.Delivery) partition.OfferResult {
 	c, m := cs.client, &w.shared
 	queues.ReadBacklogMessage(m, &d.Message)
-	// A member with QoS 0 gets only the messages that were published since it subscribed or
-	// connected. No in-flight window limits it, so it would otherwise take the whole backlog at
-	// once, and could lose it.
-	if !c.MayReceive(cs.sub, m.Topic) || cs.sub.QoS == 0 && d.Time < cs.presentSince {
+	if !c.MayReceive(cs.sub, m.Topic) {
 		return partition.Denied
 	}
 	if w.all.b.Access.IsWithdrawn(m) {

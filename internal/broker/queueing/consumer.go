@@ -30,6 +30,7 @@ type consumer struct {
 	// awaitedSuback is the packet identifier of the SUBACK that must precede the first delivery, or
 	// 0.
 	awaitedSuback uint16
+	presentSince  int64 // node time of its SUBSCRIBE or later CONNECT
 	// waiting lists, in FIFO order, the partitions that had messages while the consumer's window
 	// (its limit of unsettled messages) was full. The partitions are served in rotation, and each
 	// may deliver a limited number of messages at a time (see remainingQuota).
@@ -45,7 +46,6 @@ type consumer struct {
 
 	// These fields are for a member of a shared subscription group.
 	reach          session.FilterPermission // sub.Reach at the last review or attachment
-	presentSince   int64                    // node time of its SUBSCRIBE or later CONNECT
 	window         memberWindow             // of its current connection
 	isResized      atomic.Bool              // the backlog does not know the current window
 	isCreating     bool                     // see ensureBacklog
@@ -60,8 +60,10 @@ type consumer struct {
 
 // resize updates the consumer's window, which is the maximum number of unsettled messages that the
 // client accepts. For a stream, the window is not capped by the queue's prefetch limit, because no
-// other consumer competes for the stream's messages. The caller must hold the client's mutex.
+// other consumer competes for the stream's messages. resize also applies the subscription's QoS.
+// The caller must hold the client's mutex.
 func (c *consumer) resize() {
+	c.member.SetSince(c.findSince())
 	s := c.client.Session()
 	if c.isMember() {
 		c.member.SetWindow(c.chooseMemberWindow(), true)

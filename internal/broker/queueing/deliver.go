@@ -35,6 +35,8 @@ func (w *worker) Deliver(p *queues.Partition, dc *queues.Consumer, d *partition.
 	switch {
 	case cs.awaitedSuback != 0:
 		return partition.NoRoom
+	case cs.isTooOld(p, d):
+		return partition.Denied
 	case !w.Ready(c):
 		return cs.block(p)
 	case cs.leased >= cs.member.Window(), len(cs.waiting) > 0 && !cs.serves(p):

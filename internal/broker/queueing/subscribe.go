@@ -59,6 +59,7 @@ type pendingQueueFilter struct {
 	err   error // set before finishJob is called
 
 	isNewCursor bool
+	receivedAt  int64 // node time of the SUBSCRIBE
 }
 
 // Subscribe implements broker.WorkerQueues.
@@ -66,7 +67,7 @@ func (w *worker) Subscribe(connection *broker.Connection, packet *mqtt.Subscribe
 	s := &pendingSubscribe{w: w, connection: connection, id: packet.PacketID, codes: codes}
 	for _, i := range at {
 		f := &packet.Subscriptions[i]
-		j := &pendingQueueFilter{index: i, sub: connection.Client().NewSubscription(packet, f)}
+		j := &pendingQueueFilter{index: i, sub: connection.Client().NewSubscription(packet, f), receivedAt: w.Turn().Now()}
 		var isQueue bool
 		if j.f, isQueue = parseFilter(j.sub.Filter); !isQueue {
 			s.members = append(s.members, j)
@@ -291,7 +292,7 @@ func (s *pendingSubscribe) finish() {
 // with the given packet identifier.
 func (w *worker) join(connection *broker.Connection, j *pendingQueueFilter, packetID uint16) (mqtt.ReasonCode, error) {
 	c := connection.Client()
-	cs := &consumer{all: w.all, client: c, sub: j.sub, queueFilter: j.f, awaitedSuback: packetID}
+	cs := &consumer{all: w.all, client: c, sub: j.sub, queueFilter: j.f, awaitedSuback: packetID, presentSince: j.receivedAt}
 	c.Lock()
 	// Permissions may have changed while the group was being created.
 	if err := j.f.authorize(w.all, c, j.group.Name); err != nil {
@@ -332,6 +333,8 @@ func (w *worker) join(connection *broker.Connection, j *pendingQueueFilter, pack
 	if old != nil {
 		cs.sub = old
 	}
+	hasNewQoS := cs.findSince() != cs.member.Since()
+	cs.member.SetSince(cs.findSince())
 	switch {
 	case same:
 	case at >= 0:
@@ -343,6 +346,9 @@ func (w *worker) join(connection *broker.Connection, j *pendingQueueFilter, pack
 	c.Unlock()
 	w.Count(broker.Subscribes, 1)
 	if same {
+		if hasNewQoS {
+			w.all.joinSoon(cs)
+		}
 		return code, nil
 	}
 	if replaced != nil {

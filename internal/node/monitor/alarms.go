@@ -74,6 +74,7 @@ func (a *alarms) update(p *Sources, s *metrics.Sample, now int64) {
 	a.checkQueueLimits(p, now)
 	a.checkLosses(p)
 	a.checkBacklogs(p)
+	a.checkWithheld(p)
 	a.checkCertificates(p, p.Poller.Clock().Date(now))
 	if err := p.StaleCRL(); err != nil {
 		a.add("crl_stale", "critical", "", "the certificate revocation lists (CRLs) could not be reloaded, so newly revoked certificates are still accepted; fix the error and reload: %v", *err)

@@ -64,7 +64,9 @@ func (s *groupDispatchState) moveKey(n uint32, offset uint64) bool {
 // serveDenied offers the next message, which some members may not receive, to another member.
 func (d *Dispatcher) serveDenied(c *groupDispatchState, it pendingDelivery, time, now int64) {
 	c.consumeNext(false)
-	mayReceive := func(m *GroupMember) bool { return !m.suspended && !slices.Contains(c.denied.by[it.offset], m) }
+	mayReceive := func(m *GroupMember) bool {
+		return !m.suspended && it.offset >= d.firstOffsetFor(m) && !slices.Contains(c.denied.by[it.offset], m)
+	}
 	switch i := slices.IndexFunc(c.open, mayReceive); {
 	case i >= 0:
 		if !d.offer(c, c.open[i], it, time, now, 0) {

@@ -237,6 +237,7 @@ func (d *Dispatcher) Join(group string, id uint64, window int) (*GroupMember, er
 func (s *groupDispatchState) addMember(m *GroupMember) {
 	m.groupState, m.openIndex = s, -1
 	s.members = append(s.members, m)
+	s.hasLateMembers = s.hasLateMembers || m.from > 0
 	s.forgetDenials()
 	s.update(m)
 	if s.keys != nil && !m.suspended {
@@ -262,6 +263,9 @@ func (d *Dispatcher) Leave(m *GroupMember) {
 	c.update(m)
 	if i := slices.Index(c.members, m); i >= 0 {
 		c.members = append(c.members[:i], c.members[i+1:]...)
+	}
+	if m.from > 0 {
+		c.noteLateMembers()
 	}
 	if c.keys != nil {
 		c.keys.leave(m, c.keyOwners())
@@ -467,7 +471,7 @@ func (d *Dispatcher) closeGroup(c *groupDispatchState) {
 			d.leases.unlink(n)
 			d.leases.put(n)
 		}
-		*m = GroupMember{Name: m.Name, suspended: m.suspended, id: m.id, window: m.window, openIndex: -1}
+		*m = GroupMember{Name: m.Name, suspended: m.suspended, since: m.since, from: m.from, id: m.id, window: m.window, openIndex: -1}
 	}
 }
 
@@ -476,7 +480,7 @@ func (d *Dispatcher) Memory() int64 {
 	const groupBytes, messageBytes, parkedBytes = 500, 64, 24
 	messages, parked := d.leases.used, 0
 	for _, c := range d.groups {
-		messages += len(c.waiting) + len(c.ready) + len(c.inheritedFailures) + len(c.denied.by)
+		messages += len(c.waiting) + len(c.ready) + len(c.older.ready) + len(c.inheritedFailures) + len(c.denied.by)
 		parked += len(c.denied.unwanted)
 		if c.keys != nil {
 			parked += len(c.keys.parked.nodes)
@@ -496,6 +500,8 @@ type GroupStatus struct {
 	Leased, Waiting, Ready, Parked, Dying int
 	// Unwanted counts the messages that no connected member may receive.
 	Unwanted int
+	// Withheld counts the messages that are too old for all connected members; see SetSince.
+	Withheld uint64
 }
 
 // Status returns the status of a group. ok is false if the group does not exist.
@@ -504,8 +510,8 @@ func (d *Dispatcher) Status(group string) (s GroupStatus, ok bool) {
 	if c == nil {
 		return s, false
 	}
-	s = GroupStatus{Members: len(c.members), Waiting: len(c.waiting), Ready: len(c.ready), Dying: c.deadLetterHolder.leased}
-	s.Unwanted = len(c.denied.unwanted)
+	s = GroupStatus{Members: len(c.members), Waiting: len(c.waiting), Ready: len(c.ready) + len(c.older.ready), Dying: c.deadLetterHolder.leased}
+	s.Unwanted, s.Withheld = len(c.denied.unwanted), d.countWithheld(c)
 	for _, m := range c.members {
 		s.Leased += m.leased
 		if m.suspended {
@@ -526,9 +532,12 @@ func (d *Dispatcher) CountUnsettled(group string) uint64 {
 		return 0
 	}
 	c := d.findGroup(group)
-	from := max(c.next, c.floor)
+	fresh := c.countUnsettledIn(c.next, d.m.end)
+	for _, r := range c.older.passed {
+		fresh += c.countUnsettledIn(r.lo, r.hi)
+	}
 	examined := s.Leased + s.Waiting + s.Ready + s.Parked + s.Dying + s.Unwanted + len(c.denied.deferred)
-	return min(c.unsettled(d.m.end), d.m.end-from-c.count(from, d.m.end)+uint64(examined))
+	return min(c.unsettled(d.m.end), fresh+uint64(examined))
 }
 
 // Removed reports whether the member has left, or its group was deleted or has a new filter.

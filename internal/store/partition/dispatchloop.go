@@ -55,7 +55,7 @@ func (d *Dispatcher) deliver(c *groupDispatchState, now int64, budget *int) erro
 	c.retryDeferred()
 	waitingLimit := maxWaiting / max(1, len(d.m.groups))
 	for len(c.open) > 0 && *budget > 0 && d.leases.used < MaxLeases && len(c.waiting) < waitingLimit && d.hasRoomForDenials(c, waitingLimit) {
-		it, fresh, ok := c.peekNext(d.m.end)
+		it, fresh, ok := d.peekDeliverable(c)
 		if !ok {
 			return nil
 		}
@@ -99,7 +99,7 @@ func (d *Dispatcher) serveNext(c *groupDispatchState, it pendingDelivery, fresh 
 		// Consume the message before the offer, because a denial makes it available again during
 		// the offer.
 		c.consumeNext(fresh)
-		if !d.offer(c, c.pick(d.m.settings.Dispatch, it.offset), it, time, now, 0) {
+		if !d.offer(c, d.pickEligible(c, it.offset), it, time, now, 0) {
 			c.restoreNext(it, fresh)
 		}
 		return nil
@@ -213,6 +213,8 @@ func (d *Dispatcher) offer(c *groupDispatchState, m *GroupMember, it pendingDeli
 	l.Member, l.Token, l.Offset, l.Time, l.Count = m.id, d.leases.token(n), it.offset, time, it.count+1
 	verdict, why := Unroutable, NoRoute
 	switch {
+	case it.offset < d.firstOffsetFor(m): // m owns the message's key
+		verdict = Denied
 	case !c.isDisplaced(it.offset, &l.Message):
 		verdict = d.sink.Deliver(l)
 	case d.m.settings.Retention == RetainLog || d.m.isOnlyHolder(c.consumerGroup, it.offset):

@@ -91,6 +91,7 @@
 //   - Available messages are delivered in offset order, redeliveries first. A delayed message
 //     becomes available at its NotBefore time. It never blocks other messages, even under
 //     KeyOrdered.
+//   - In a work queue, a member that acknowledges nothing gets only new messages; see SetSince.
 //   - Under KeyOrdered, at most one message per key is in flight, in backoff or being
 //     dead-lettered. Later messages with that key wait for it. A message without a key goes to any
 //     member.

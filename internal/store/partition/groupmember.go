@@ -6,6 +6,9 @@ type GroupMember struct {
 	Name string
 
 	suspended bool // see Dispatcher.SetSuspended
+	// since is the time from Dispatcher.SetSince, and from is the offset that corresponds to it.
+	since int64
+	from  uint64
 
 	id         uint64
 	groupState *groupDispatchState // nil after the member has left or its group was deleted
@@ -30,7 +33,7 @@ type groupDispatchState struct {
 	*consumerGroup
 	evacuations   uint            // number of keys that evacuateKeys has moved
 	number        uint64          // group ID when this state was created; differs after a seek
-	next          uint64          // lowest offset that has not been examined yet
+	next          uint64          // no offset from here on has been examined yet
 	admittedEnd   uint64          // returnedEnd at the last call of admitReturned
 	nextLocation  messageLocation // read position for first deliveries
 	retryLocation messageLocation // read position for redeliveries and dead letters
@@ -55,6 +58,10 @@ type groupDispatchState struct {
 	deadLetters      []uint32 // leases of dead letters not yet passed to the sink
 
 	denied deniedMessages
+
+	hasLateMembers bool // see Dispatcher.SetSince
+	older          olderMessages
+	cursor         *uint64 // holds the offset of the fresh message that peekNext has returned
 
 	done [causes][]offsetRange // settled offsets, by cause, that Proposal has not returned yet
 }
@@ -122,29 +129,49 @@ func (s *groupDispatchState) recordSettled(offset uint64, why settleCause) {
 	s.done[why] = append(spans, offsetRange{offset, offset + 1})
 }
 
-// peekNext returns the next message to deliver without consuming it. The result named fresh is true
-// if the message is being considered for this group for the first time. ok is false if there is no
-// message.
-func (s *groupDispatchState) peekNext(end uint64) (it pendingDelivery, fresh, ok bool) {
-	for len(s.ready) > 0 {
-		it = s.ready[0]
-		if !s.contains(it.offset) {
+// peekNext returns the next message to deliver, among the offsets in [from, end), without consuming
+// it. The result named fresh is true if the message is being considered for this group for the
+// first time. ok is false if there is no message.
+func (s *groupDispatchState) peekNext(from, end uint64) (it pendingDelivery, fresh, ok bool) {
+	for {
+		if older := &s.older.ready; len(*older) > 0 && (*older)[0].offset >= from {
+			s.ready.push(older.pop())
+		}
+		if len(s.ready) == 0 {
+			break
+		}
+		switch it = s.ready[0]; {
+		case s.contains(it.offset): // purged, or dropped by retention
+			delete(s.denied.by, s.ready.pop().offset)
+		case it.offset < from:
+			s.older.ready.push(s.ready.pop())
+		default:
 			return it, false, true
 		}
-		s.ready.pop() // purged, or dropped by retention
-		delete(s.denied.by, it.offset)
 	}
-	s.next = s.consumerGroup.next(s.next, end, false)
-	for s.next < s.admittedEnd && s.returned.firstOffsetOf(s.next) != s.next {
-		s.next = s.consumerGroup.next(s.next+1, end, false)
+	if s.cursor = s.findPassed(from); s.cursor == nil {
+		if to := min(from, end); s.next < to {
+			s.passOver(to)
+		}
+		s.next, s.cursor = s.nextFresh(s.next, end), &s.next
 	}
-	return pendingDelivery{offset: s.next}, true, s.next < end
+	return pendingDelivery{offset: *s.cursor}, true, *s.cursor < end
+}
+
+// nextFresh returns the first unsettled offset in [offset, end) that admitReturned has not made
+// available, or end.
+func (s *groupDispatchState) nextFresh(offset, end uint64) uint64 {
+	offset = s.consumerGroup.next(offset, end, false)
+	for offset < min(end, s.admittedEnd) && s.returned.firstOffsetOf(offset) != offset {
+		offset = s.consumerGroup.next(offset+1, end, false)
+	}
+	return offset
 }
 
 // consumeNext advances past the message that peekNext returned.
 func (s *groupDispatchState) consumeNext(fresh bool) {
 	if fresh {
-		s.next++
+		*s.cursor++
 	} else {
 		s.ready.pop()
 	}
@@ -153,7 +180,7 @@ func (s *groupDispatchState) consumeNext(fresh bool) {
 // restoreNext undoes consumeNext.
 func (s *groupDispatchState) restoreNext(it pendingDelivery, fresh bool) {
 	if fresh {
-		s.next--
+		*s.cursor--
 	} else {
 		s.ready.push(it)
 	}
