@@ -390,7 +390,8 @@ func (p *Partition) handleLeaderMessage(node uint64, kind byte, r *wire.Decoder)
 //
 //   - the time at which the message was stored, the delivery count and the expiry time, as
 //     uvarints;
-//   - one byte that holds the QoS, with the bit 0x80 set if the message was captured;
+//   - one byte that holds the QoS, with the bit 0x80 set if the message was captured, and the
+//     partition.Isolation in the bits 0x30;
 //   - the topic and the properties, each preceded by its length as a uvarint;
 //   - the payload.
 func appendDelivery(b []byte, d *partition.Delivery) []byte {
@@ -398,7 +399,7 @@ func appendDelivery(b []byte, d *partition.Delivery) []byte {
 	b = binary.AppendUvarint(b, uint64(d.Time))
 	b = binary.AppendUvarint(b, uint64(d.Count))
 	b = binary.AppendUvarint(b, uint64(m.Expires))
-	flags := m.QoS
+	flags := m.QoS | byte(d.Isolation)<<4
 	if m.Captured {
 		flags |= 0x80
 	}
@@ -425,6 +426,7 @@ func readDelivery(r *wire.Decoder, d *partition.Delivery) {
 	m.Expires = int64(r.Uvarint())
 	flags := r.Byte()
 	m.QoS, m.Captured = flags&3, flags&0x80 != 0
+	d.Isolation = partition.Isolation(flags >> 4 & 3)
 	m.Topic, m.Props = r.Bytes(), r.Bytes()
 	m.Payload = r.Rest
 }

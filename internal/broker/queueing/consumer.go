@@ -96,6 +96,7 @@ type clientConsumers struct {
 	// hasOddSlot alternates, so that the consumers and the session's own queue take turns to get
 	// the extra slot when the number of free slots is odd; see ShareWindow.
 	hasOddSlot bool
+	isolation  suspectIsolation
 
 	// lastSettledAt is the time at which the client last settled its oldest in-flight message,
 	// measured in awake time (see package clock). The client is assumed to start processing the
@@ -211,7 +212,7 @@ func (c *clientConsumers) Leave(returned []session.ReturnedMessage, reason broke
 		returned = append(returned, session.ReturnedMessage{Source: leaving})
 	}
 	c.list = slices.DeleteFunc(c.list, func(cs *consumer) bool { return cs.isUnsubscribed && !cs.isReturning })
-	c.blocked, c.reserved = nil, nil
+	c.blocked, c.reserved, c.isolation = nil, nil, suspectIsolation{}
 	if reason != broker.SessionOffline {
 		c.client.SetConsumers(nil)
 	}

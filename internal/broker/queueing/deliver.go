@@ -37,7 +37,7 @@ func (w *worker) Deliver(p *queues.Partition, dc *queues.Consumer, d *partition.
 		return partition.NoRoom
 	case cs.isTooOld(p, d):
 		return partition.Denied
-	case !w.Ready(c):
+	case !w.Ready(c), consumersOf(c).isPaused():
 		return cs.block(p)
 	case cs.leased >= cs.member.Window(), len(cs.waiting) > 0 && !cs.serves(p):
 		cs.waiting = append(cs.waiting, p)
@@ -46,6 +46,8 @@ func (w *worker) Deliver(p *queues.Partition, dc *queues.Consumer, d *partition.
 		return cs.block(p)
 	case min(qm.QoS, cs.sub.QoS) == 2 && w.LacksSpaceForLease(c):
 		cs.retrySoon()
+		return partition.NoRoom
+	case !cs.admitAlone(p, d):
 		return partition.NoRoom
 	case cs.isMember():
 		return w.deliverToMember(cs, p, d)
@@ -204,7 +206,7 @@ func (c *consumer) Settling(oldest bool, now int64) {
 		c.leased--
 		return
 	}
-	g.stuck = (blockedMessagePosition{})
+	g.stuck, g.isolation.hasTimedOut = blockedMessagePosition{}, false
 	if oldest {
 		g.lastSettledAt = now
 	}

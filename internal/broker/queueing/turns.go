@@ -58,7 +58,7 @@ func (w *worker) feed(g *clientConsumers) {
 	g.feedScheduled = false
 	// The loop stops when the client cannot accept more. Delivery resumes when the client next
 	// acknowledges a message, or when its connection's outbound buffer has drained.
-	for len(g.blocked) > 0 && w.Ready(c) && c.Session().FreeLeaseWindow() > g.countReserved() {
+	for len(g.blocked) > 0 && w.Ready(c) && c.Session().FreeLeaseWindow() > g.countReserved() && !g.isPaused() {
 		b := g.blocked[0]
 		g.blocked = g.blocked[1:]
 		b.cs.serving, b.cs.remainingQuota = b.p, max(minPartitionShare, messagesPerRound/len(b.p.Queue().Partitions))

@@ -507,7 +507,7 @@ func TestStream(t *testing.T) {
 	r.d.Nack(mine[0].Token, r.now)
 	r.d.Reject(mine[1].Token)
 	r.now += 1000
-	got := r.pump()
+	got := slices.DeleteFunc(r.pump(), func(d Delivery) bool { return d.Member != 2 })
 	want(t, "goes on whatever it said, and no lease ends", payloads(got), []string{"3>2#1", "4>2#1"})
 	r.d.Leave(s)
 	r.join("s", 3, 10)

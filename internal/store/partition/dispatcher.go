@@ -45,7 +45,8 @@ type Delivery struct {
 	// Time is when the message was stored, in Unix milliseconds.
 	Time int64
 	// Count is the delivery count within the group; it is 1 for the first delivery.
-	Count uint32
+	Count     uint32
+	Isolation Isolation // the sink enforces it, because a client can have several memberships
 	// Message points into memory that is reused after the offer.
 	Message Message
 }
@@ -418,6 +419,9 @@ func (d *Dispatcher) findGroup(group string) *groupDispatchState {
 
 func (d *Dispatcher) newGroupState(g *consumerGroup) *groupDispatchState {
 	c := &groupDispatchState{consumerGroup: g, number: g.id, next: g.floor, inheritedFailures: maps.Clone(g.failures)}
+	if len(g.failures) > 0 {
+		c.suspects = inheritSuspects(g.failures)
+	}
 	if d.isKeyOrdered(g) {
 		c.keys = newKeys()
 	}
@@ -480,7 +484,7 @@ func (d *Dispatcher) Memory() int64 {
 	const groupBytes, messageBytes, parkedBytes = 500, 64, 24
 	messages, parked := d.leases.used, 0
 	for _, c := range d.groups {
-		messages += len(c.waiting) + len(c.ready) + len(c.older.ready) + len(c.inheritedFailures) + len(c.denied.by)
+		messages += len(c.waiting) + len(c.ready) + len(c.older.ready) + len(c.inheritedFailures) + len(c.suspects) + len(c.denied.by)
 		parked += len(c.denied.unwanted)
 		if c.keys != nil {
 			parked += len(c.keys.parked.nodes)

@@ -60,12 +60,17 @@ func (d *Dispatcher) deliver(c *groupDispatchState, now int64, budget *int) erro
 			return nil
 		}
 		*budget--
-		if err := d.serveNext(c, it, fresh, now); err != nil {
+		if err := d.serveNext(c, it, fresh, now); errors.Is(err, errNoMember) {
+			return nil
+		} else if err != nil {
 			return err
 		}
 	}
 	return nil
 }
+
+// errNoMember means that the next message must wait, although a member has capacity.
+var errNoMember = errors.New("queue: no suitable member has capacity")
 
 // serveNext delivers, defers or skips one message. The parameter fresh is true if the message is
 // being considered for this consumer group for the first time. It is false for a redelivery, and
@@ -96,10 +101,14 @@ func (d *Dispatcher) serveNext(c *groupDispatchState, it pendingDelivery, fresh 
 		d.serveDenied(c, it, time, now)
 		return nil
 	case c.keys == nil || msg.Key == 0:
+		m := d.pickFor(c, it)
+		if m == nil {
+			return errNoMember
+		}
 		// Consume the message before the offer, because a denial makes it available again during
 		// the offer.
 		c.consumeNext(fresh)
-		if !d.offer(c, d.pickEligible(c, it.offset), it, time, now, 0) {
+		if !d.offer(c, m, it, time, now, 0) {
 			c.restoreNext(it, fresh)
 		}
 		return nil
@@ -211,6 +220,7 @@ func (d *Dispatcher) offer(c *groupDispatchState, m *GroupMember, it pendingDeli
 	n := d.leases.allocate()
 	l := &d.delivery
 	l.Member, l.Token, l.Offset, l.Time, l.Count = m.id, d.leases.token(n), it.offset, time, it.count+1
+	l.Isolation = d.isolationOf(c, it)
 	verdict, why := Unroutable, NoRoute
 	switch {
 	case it.offset < d.firstOffsetFor(m): // m owns the message's key

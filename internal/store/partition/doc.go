@@ -86,6 +86,8 @@
 //   - A message is redelivered to a group only after Nack, Release, Fail, Leave, lease expiry, a
 //     leader change or a seek. A delivery does not count if the message was released or the member
 //     had not started on it. After MaxDeliveries deliveries, the message is dead-lettered.
+//   - A lost connection or an expired lease dead-letters a message only if it was the member's only
+//     one. Messages that were in flight during two such failures are retried alone; see Isolation.
 //   - A dead-letter queue drops no message that a member rejects or cannot receive. It offers the
 //     message to the other members, and again when a member joins.
 //   - Available messages are delivered in offset order, redeliveries first. A delayed message

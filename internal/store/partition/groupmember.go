@@ -6,6 +6,7 @@ type GroupMember struct {
 	Name string
 
 	suspended bool // see Dispatcher.SetSuspended
+	mayBeHung bool // a lease has expired since the member last responded to a message
 	// since is the time from Dispatcher.SetSince, and from is the offset that corresponds to it.
 	since int64
 	from  uint64
@@ -58,6 +59,9 @@ type groupDispatchState struct {
 	deadLetters      []uint32 // leases of dead letters not yet passed to the sink
 
 	denied deniedMessages
+
+	suspects        map[uint64]suspicion // by offset; may be nil
+	pruneSuspectsAt int                  // see suspectAll
 
 	hasLateMembers bool // see Dispatcher.SetSince
 	older          olderMessages
@@ -114,6 +118,9 @@ func (s *groupDispatchState) pick(mode DispatchMode, offset uint64) *GroupMember
 func (s *groupDispatchState) recordSettled(offset uint64, why settleCause) {
 	if len(s.denied.by) > 0 {
 		delete(s.denied.by, offset)
+	}
+	if len(s.suspects) > 0 {
+		delete(s.suspects, offset)
 	}
 	spans := s.done[why]
 	if n := len(spans); n > 0 {

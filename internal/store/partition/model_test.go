@@ -433,15 +433,15 @@ func (s *simulation) end() {
 	var end func(*flight)
 	switch s.upTo(9, "end") {
 	case 0, 5, 6:
-		ok, end = s.d.Nack(t, s.now), func(fl *flight) { s.f.now = s.now; s.f.nack(fl) }
+		ok, end = s.d.Nack(t, s.now), func(fl *flight) { s.f.now, fl.member.isHung = s.now, false; s.f.nack(fl) }
 	case 1:
-		ok, end = s.d.Reject(t), func(fl *flight) { s.f.die(fl, Rejected) }
+		ok, end = s.d.Reject(t), func(fl *flight) { fl.member.isHung = false; s.f.die(fl, Rejected) }
 	case 2:
 		ok, end = s.d.Release(t), func(fl *flight) { s.f.release(fl, false) }
 	case 3:
 		ok, end = s.d.Fail(t), func(fl *flight) { s.f.release(fl, true) }
 	default:
-		ok, end = s.d.Ack(t), func(fl *flight) { s.f.close(fl, causeSettled) }
+		ok, end = s.d.Ack(t), func(fl *flight) { fl.member.isHung = false; s.f.close(fl, causeSettled) }
 	}
 	s.agree("token known", ok, fl != nil)
 	if fl != nil {

@@ -3,6 +3,7 @@ package partition
 import (
 	"bytes"
 	"fmt"
+	"slices"
 )
 
 // referee checks a dispatcher's behavior. It does not predict which member receives a message.
@@ -45,6 +46,7 @@ type flight struct {
 	// isRefused is set if a member has refused it, and there is no dead-letter queue. It must stay
 	// unsettled, but need not be offered again.
 	isRefused bool
+	isSuspect bool // it was in flight when its member failed
 }
 
 type seat struct {
@@ -54,6 +56,7 @@ type seat struct {
 	window  int
 	leased  int
 	blocked bool
+	isHung  bool // a lease has expired since it last responded
 }
 
 func (s *seat) open() bool { return !s.blocked && s.leased < s.window }
@@ -89,7 +92,7 @@ func (r *referee) sync() {
 				}
 			}
 			for _, s := range c.seats {
-				s.leased, s.blocked = 0, false
+				s.leased, s.blocked, s.isHung = 0, false, false
 			}
 			if g == nil {
 				delete(r.groups, name)
@@ -231,6 +234,8 @@ func (r *referee) checkDelivery(d *Delivery, g *naiveGroup, c *court, s *seat) {
 		r.fault("%s gets %d, which is not available: %+v", g.name, d.Offset, c.flights[d.Offset])
 	case d.Count != count:
 		r.fault("%d is delivered for the %dth time, says it is the %dth", d.Offset, count, d.Count)
+	case (d.Isolation == RequireAlone) != (c.flights[d.Offset] != nil && c.flights[d.Offset].isSuspect && r.last(&flight{count: count})):
+		r.fault("%d is delivered with the isolation %d: %+v", d.Offset, d.Isolation, c.flights[d.Offset])
 	case d.Token == 0 || d.Token >= 1<<48 || r.used[d.Token]:
 		r.fault("token %d", d.Token)
 	}
@@ -303,11 +308,17 @@ func (r *referee) die(fl *flight, why DeadLetterReason) {
 
 // release ends a delivery without settling it. begun is true if the delivery counts.
 func (r *referee) release(fl *flight, begun bool) {
-	if begun && r.last(fl) && !r.groups[fl.group].stream {
+	c, isConclusive := r.groups[fl.group], r.isConclusive(fl)
+	for _, other := range r.outs {
+		if begun && other.stage == out && other.member == fl.member && !c.stream && r.n.s.MaxDeliveries > 0 {
+			other.isSuspect = true
+		}
+	}
+	if begun && isConclusive && !c.stream {
 		r.die(fl, MaxDeliveries)
 		return
 	}
-	if !begun {
+	if !begun || r.last(fl) && !c.stream {
 		fl.count--
 	}
 	r.leave(fl)
@@ -319,12 +330,24 @@ func (r *referee) last(fl *flight) bool {
 	return r.n.s.DeadLetters && r.n.s.MaxDeliveries > 0 && int64(fl.count) >= r.n.s.MaxDeliveries
 }
 
+// isConclusive reports whether a failure of its member makes a message a dead letter.
+func (r *referee) isConclusive(fl *flight) bool {
+	return r.last(fl) && (fl.isSuspect || fl.member.leased == 1)
+}
+
+// awaitsHealthyMember reports whether the group may wait, because only hung members have room for
+// a suspect.
+func (c *court) awaitsHealthyMember(fl *flight) bool {
+	return fl != nil && fl.isSuspect && slices.ContainsFunc(c.seats, func(s *seat) bool { return !s.isHung }) &&
+		!slices.ContainsFunc(c.seats, func(s *seat) bool { return !s.isHung && s.open() })
+}
+
 // evacuated is the home of a key whose member has let a lease expire.
 var evacuated = new(seat)
 
 func (r *referee) Overdue(o *ExpiringLease, now int64) (until int64, begun bool) {
 	fl := r.outs[o.Token]
-	if !r.overdue[o.Token] || fl.offset != o.Offset || fl.member.id != o.Member || o.Last != r.last(fl) || o.Lease != r.n.s.Lease {
+	if !r.overdue[o.Token] || fl.offset != o.Offset || fl.member.id != o.Member || o.Last != r.isConclusive(fl) || o.Lease != r.n.s.Lease {
 		r.fault("overdue: %+v at %d, of %+v", o, now, fl)
 		return 0, true
 	}
@@ -341,6 +364,7 @@ func (r *referee) Overdue(o *ExpiringLease, now int64) (until int64, begun bool)
 			c.home[m.Key] = evacuated
 		}
 	}
+	fl.member.isHung = true
 	r.release(fl, begun)
 	r.sync() // dropped messages are not dead-lettered
 	return now, begun
@@ -417,6 +441,11 @@ func (r *referee) after(home func(group string, key KeyHash) *GroupMember) {
 		for _, s := range c.seats {
 			if s.open() {
 				open++
+			}
+		}
+		for o, fl := range c.flights {
+			if r.available(g, o) && c.awaitsHealthyMember(fl) {
+				open = 0
 			}
 		}
 		if r.n.s.Paused || open == 0 {

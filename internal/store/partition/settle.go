@@ -10,7 +10,9 @@ func (d *Dispatcher) Ack(t LeaseToken) bool {
 	if n == 0 {
 		return false
 	}
-	d.settleLease(d.leases.at(n).member.groupState, n, causeSettled)
+	m := d.leases.at(n).member
+	m.mayBeHung = false
+	d.settleLease(m.groupState, n, causeSettled)
 	return true
 }
 
@@ -24,6 +26,7 @@ func (d *Dispatcher) Nack(t LeaseToken, now int64) bool {
 	}
 	s := d.leases.at(n)
 	c := s.member.groupState
+	s.member.mayBeHung = false
 	switch {
 	case c.stream:
 		d.settleLease(c, n, causeSettled)
@@ -60,7 +63,9 @@ func (d *Dispatcher) RejectWithDetail(t LeaseToken, detail string) bool {
 	if n == 0 {
 		return false
 	}
-	d.failLastDelivery(d.leases.at(n).member.groupState, n, Rejected, letterDetails{detail: detail})
+	m := d.leases.at(n).member
+	m.mayBeHung = false
+	d.failLastDelivery(m.groupState, n, Rejected, letterDetails{detail: detail})
 	return true
 }
 
@@ -101,7 +106,8 @@ func (d *Dispatcher) Release(t LeaseToken) bool {
 }
 
 // Fail ends the lease of a message that the member was processing when it lost its connection. The
-// delivery counts toward MaxDeliveries, and the message is available again without a backoff.
+// delivery counts toward MaxDeliveries, and the message is available again without a backoff. Call it
+// before releasing the member's other messages, which are suspects too.
 func (d *Dispatcher) Fail(t LeaseToken) bool {
 	n := d.lookup(t, leaseInFlight)
 	if n == 0 {
@@ -160,12 +166,18 @@ const maxPendingDeadLetters = 128
 
 // release ends lease n without settling the message. cause is a FailedDelivery.Cause if the member
 // had started processing the message, and otherwise empty. With a cause, the delivery counts toward
-// MaxDeliveries, and the message is dead-lettered if it reaches that limit.
+// MaxDeliveries, and the message is dead-lettered if it reaches that limit. A last attempt that is
+// not conclusive is repeated.
 func (d *Dispatcher) release(c *groupDispatchState, n uint32, cause string) {
-	switch s := d.leases.at(n); {
-	case cause == "":
+	s := d.leases.at(n)
+	isLast, isConclusive := d.exhausted(s.count) && !c.stream, d.isConclusive(s)
+	if cause != "" {
+		d.suspectAll(c, s.member)
+	}
+	switch {
+	case cause == "" || isLast && !isConclusive:
 		s.count--
-	case d.exhausted(s.count) && !c.stream:
+	case isLast:
 		d.failLastDelivery(c, n, MaxDeliveries, letterDetails{last: FailedDelivery{Cause: cause}})
 		return
 	default:
@@ -198,7 +210,7 @@ func (d *Dispatcher) expireLeases(now int64, budget *int) {
 		}
 		*budget--
 		until, begun := d.sink.Overdue(&ExpiringLease{
-			Member: s.member.id, Token: d.leases.token(n), Offset: s.offset, Lease: d.m.settings.Lease, Last: d.exhausted(s.count),
+			Member: s.member.id, Token: d.leases.token(n), Offset: s.offset, Lease: d.m.settings.Lease, Last: d.isConclusive(s),
 		}, now)
 		if until > now {
 			d.leases.clearDeadline(n)
@@ -209,6 +221,7 @@ func (d *Dispatcher) expireLeases(now int64, budget *int) {
 		if begun {
 			cause = "lease_expired"
 		}
+		s.member.mayBeHung = true
 		if s.key != 0 {
 			s.member.groupState.evacuateKeys(s.member, s.key)
 		}
