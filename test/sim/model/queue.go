@@ -33,6 +33,7 @@ type queue struct {
 	removals, deletions, redrives []*Operation
 	groups                        []*consumerGroup
 	letters                       []position // the dead letters that were received
+	letterLeases                  []*Lease   // their deliveries, which have no group
 }
 
 // position identifies a stored copy of a message.
@@ -71,6 +72,7 @@ type Lease struct {
 	conn              *Connection
 	received, settled time.Duration
 	result            Result
+	isAlone           bool // it is the last attempt of a suspect
 }
 
 // Result is a consumer's response to a message.
@@ -204,7 +206,7 @@ func (b *Broker) receiveFromQueue(c *Connection, m *Message, d Delivery) *Lease 
 			q.letters = append(q.letters, at)
 			q.findGroup(d.DeadLetterGroup, nil).deadLetters[m] = b.now()
 		}
-		return nil
+		return b.receiveDeadLetter(c, m, at, d)
 	}
 	var g *consumerGroup // a client is in one group at most
 	var causes []string
@@ -220,6 +222,7 @@ func (b *Broker) receiveFromQueue(c *Connection, m *Message, d Delivery) *Lease 
 	}
 	if len(causes) == 1 {
 		b.checkSuback(s, causes[0], m)
+		b.checkQoS0Consumer(c, g, causes[0], m)
 	}
 	l := &Lease{position: at, message: m, group: g, conn: c, received: b.now()}
 	if g.reader == nil && !m.losesOptions && m.Delay > 0 && l.received < m.begin+m.Delay-expirySlack {
@@ -228,6 +231,7 @@ func (b *Broker) receiveFromQueue(c *Connection, m *Message, d Delivery) *Lease 
 	if at.isKnown && !d.Dup && !anyMayFollow(q.redrives, m.begin) {
 		b.checkRedelivery(l, d.Count)
 		b.checkPosition(m, at)
+		b.checkIsolation(l, d.Count)
 	}
 	g.leases = append(g.leases, l)
 	return l
@@ -239,7 +243,7 @@ func (b *Broker) Settle(l *Lease, result Result) {
 		return
 	}
 	l.result, l.settled = result, b.now()
-	if result != Acknowledged {
+	if result != Acknowledged && l.group != nil {
 		l.group.noteBusy(l.settled)
 	}
 }
@@ -361,6 +365,7 @@ func (b *Broker) checkQueue() {
 	if q.paused.may(b.idleBefore(b.now()), never, func(paused bool) bool { return paused }) {
 		return
 	}
+	b.checkRejectedDeadLetters()
 	seesDeadLetters := b.hasConsumer(func(_ *session, filter string) bool { return strings.HasPrefix(filter, DeadLetters) })
 	for _, g := range q.groups {
 		if b.findDelay(g) > 0 || b.hasRivalFilters(g) || !b.hasConsumer(func(s *session, filter string) bool { return q.groupOf(s, filter) == g }) {
@@ -368,7 +373,7 @@ func (b *Broker) checkQueue() {
 		}
 		for _, m := range b.messages {
 			mayBeDeadLetter := g.busyAt > m.begin || b.hadFault(m.begin) || b.mayExclude(g, m, never)
-			if b.isOwed(g, m) && !b.isFinished(g, m) && (seesDeadLetters || !mayBeDeadLetter) {
+			if b.isOwed(g, m) && !b.mayBeWithheld(g, m) && !b.isFinished(g, m) && (seesDeadLetters || !mayBeDeadLetter) {
 				b.violate(RuleLost, "the group %s has neither acknowledged nor dead-lettered %s", g.name, m.Payload)
 			}
 		}
@@ -433,7 +438,7 @@ func (b *Broker) isOwed(g *consumerGroup, m *Message) bool {
 		return false
 	}
 	// A QoS 0 message is settled when it is sent, even to a connection that its client has left.
-	if m.QoS == 0 && (g.busyAt > b.idleBefore(m.begin) || b.hadFault(m.begin)) {
+	if (m.QoS == 0 || g.hasHadQoS0Member()) && (g.busyAt > b.idleBefore(m.begin) || b.hadFault(m.begin)) {
 		return false
 	}
 	isLog := q.settings.must(m.begin, never, func(s QueueSettings) bool { return s.Log })
