@@ -373,7 +373,8 @@ func (b *Broker) checkQueue() {
 		}
 		for _, m := range b.messages {
 			mayBeDeadLetter := g.busyAt > m.begin || b.hadFault(m.begin) || b.mayExclude(g, m, never)
-			if b.isOwed(g, m) && !b.mayBeWithheld(g, m) && !b.isFinished(g, m) && (seesDeadLetters || !mayBeDeadLetter) {
+			isDue := b.isOwed(g, m) && !b.mayBeUnmatched(g, m) || b.isKeptFor(g, m)
+			if isDue && !b.mayBeWithheld(g, m) && !b.isFinished(g, m) && (seesDeadLetters || !mayBeDeadLetter) {
 				b.violate(RuleLost, "the group %s has neither acknowledged nor dead-lettered %s", g.name, m.Payload)
 			}
 		}
