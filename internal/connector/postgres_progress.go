@@ -194,17 +194,23 @@ func (pw *postgresWriter) loadCheckpoint(ctx context.Context, fork bool) error {
 	return nil
 }
 
+// needsSpace reports whether the written messages must give way to a backlog.
+func (pw *postgresWriter) needsSpace() bool {
+	isDiskLow := pw.ps.c.set.o.IsDiskLow
+	return isDiskLow != nil && isDiskLow() || pw.ps.p.CrowdsShare()
+}
+
 // releaseUnverified frees retained messages without asking the database, if the disk is running
 // full.
 func (pw *postgresWriter) releaseUnverified() {
 	ps := pw.ps
-	group, isDiskLow := ps.groupStatus(), ps.c.set.o.IsDiskLow
+	group := ps.groupStatus()
 	c := queues.GroupCheckpoint{Checkpoint: group.Checkpoint, GroupID: group.ID, Tenure: ps.tenure}
 	_, isLoaded := pw.currentCheckpoint()
 	switch {
 	case !c.Retains:
 		return
-	case isDiskLow == nil || !isDiskLow():
+	case !pw.needsSpace():
 		return
 	case isLoaded:
 		pw.releaseWritten(group.Floor)
@@ -220,8 +226,8 @@ func (pw *postgresWriter) releaseUnverified() {
 // of them if the disk is running full. Call it only after the database's count was verified.
 func (pw *postgresWriter) releaseWritten(floor uint64) {
 	ps := pw.ps
-	now, keep, isDiskLow := time.Now(), ps.c.o.KeepWritten, ps.c.set.o.IsDiskLow
-	if isDiskLow != nil && isDiskLow() {
+	now, keep := time.Now(), ps.c.o.KeepWritten
+	if pw.needsSpace() {
 		keep = 0
 	}
 	ps.mu.Lock()

@@ -209,6 +209,21 @@ func TestDeadConsumerTakesAtMostHalfTheDisk(t *testing.T) {
 	}
 }
 
+// A connector frees the messages that it has written before they cost its backlog any room.
+func TestConnectorIsCrowdedBeforeItsShareIsFull(t *testing.T) {
+	r := newShareRig(t, addDeadConnector)
+	r.publish("jobs")
+	p := r.node.store.Queues.Find([]byte("connector.dead")).Partitions[0]
+	for !p.CrowdsShare() {
+		if !r.publish("jobs") {
+			t.Fatal("a message was rejected first")
+		}
+	}
+	if size := r.sent * shareMessageSize; size < shareDiskSize/8 {
+		t.Errorf("the connector is crowded at %d MiB of %d", size>>20, shareDiskSize>>20)
+	}
+}
+
 // The loss is reported until it is dismissed, also after its cause has ended and after a restart.
 func TestDeadGroupGivesWayToAnotherReceiver(t *testing.T) {
 	for _, other := range []string{"jobs", "$share/healthy/jobs"} {

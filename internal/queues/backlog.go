@@ -397,6 +397,7 @@ const maxUnwanted = 1 << 20
 // expiry is auto, they give way when the backlog nears its share instead.
 func (p *Partition) dropUnwanted(subscribers int, expiry int64) {
 	share, _ := p.queue.ShareUse()
+	isCrowded := share.Used >= 0.9 && p.measureRoom(p.set.clock.Now()).Taken == 0
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	d, now := p.mu.dispatcher, p.set.clock.Now()
@@ -408,7 +409,7 @@ func (p *Partition) dropUnwanted(subscribers int, expiry int64) {
 	isDue := now >= p.mu.unwantedSince+expiry
 	if expiry == config.Auto {
 		s, _ := d.Status(catalog.BacklogGroup)
-		isDue = s.Unwanted >= maxUnwanted || share.Used >= 0.9 && p.measureRoom(now).Taken == 0
+		isDue = s.Unwanted >= maxUnwanted || isCrowded
 	}
 	if isDue {
 		p.mu.unwantedSince = 0

@@ -299,6 +299,13 @@ func (q *Queue) DiskShare() int64 {
 	return max(size, (size+free)/2)
 }
 
+// CrowdsShare reports whether the queue has a share, and is near it if the settled messages that a
+// checkpoint retains are counted. Each partition is taken to be as large as this one.
+func (p *Partition) CrowdsShare() bool {
+	q := p.queue
+	return q.HasShare() && p.LiveBytes()*int64(len(q.Partitions)) > p.measureRoom(p.set.clock.Now()).Free/2
+}
+
 // ListShares returns the use of each share that is not empty, fullest first.
 func (qs *Set) ListShares() (list []ShareUse) {
 	largest, sizes := map[*holder]*Queue{}, map[*holder]int64{}

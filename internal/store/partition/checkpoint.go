@@ -106,8 +106,9 @@ type retiredMessages struct {
 	bytes uint64
 }
 
-// maxRetiredBytes replaces MaxBytes as the limit for retired messages if there is no MaxBytes.
-const maxRetiredBytes = 1 << 30
+// These replace MaxBytes as the limit for retired messages if there is no MaxBytes. The second
+// applies from feature.Keep on, at which connectors no longer have a MaxBytes by default.
+const baseMaxRetiredBytes, maxRetiredBytes = 1 << 30, 10 << 30
 
 func (r *retiredMessages) add(run *offsetRun) {
 	if r.count == 0 {
@@ -152,6 +153,9 @@ func (m *Machine) firstReadable() uint64 {
 // maxRetainedBytes returns the limit on the total size of all messages, including the settled ones
 // that checkpoints retain. Above it, checkpoints do not keep settled messages from being dropped.
 func (m *Machine) maxRetainedBytes() uint64 {
+	if m.settings.KeepsUnmatched == 0 { // the setting marks feature.Keep
+		return uint64(cmp.Or(m.settings.MaxBytes, baseMaxRetiredBytes))
+	}
 	return uint64(cmp.Or(m.settings.MaxBytes, maxRetiredBytes))
 }
 
