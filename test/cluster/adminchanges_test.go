@@ -447,7 +447,7 @@ func (r *adminRig) checkBacklogs() {
 func (r *adminRig) checkAlarms() {
 	r.change("POST queues", `{"name": "tiny", "settings": {"max_depth": 1, "overflow": "drop_oldest"}}`)
 	for range 2 {
-		r.change("POST messages", `{"topic": "$queue/tiny", "payload": "x", "qos": 1}`)
+		r.change("POST queues/tiny/messages", `{"payload": "x"}`)
 	}
 	eventually(r.t, func(context.Context) error {
 		all := decodeAs[admin.Overview](r, r.read("overview")).Alarms

@@ -134,7 +134,7 @@ func TestChangesAskUnlessTheyAreHarmless(t *testing.T) {
 	w := newWorkspace(t)
 	const orders = "queues.declared.orders."
 	no := standalone(t)
-	no.mustRun(t, 0, true, "config set limits.max_queued_messages=50000 connectors.copy.url=local:// connectors.copy.out=a->b "+orders+"capture=a,c")
+	no.mustRun(t, 0, true, "config set limits.max_subscriptions=200000 connectors.copy.url=local:// connectors.copy.out=a->b "+orders+"capture=a,c")
 	no.publishNumbered(t, 0, "c", 3)
 	for _, change := range []string{
 		"set access.tenant=${tenant}", "set access.cache.max_entries=9000000", "unset connectors.copy", "set connectors.copy.out=x->y", "set " + orders + "capture=a",
@@ -149,7 +149,7 @@ func TestChangesAskUnlessTheyAreHarmless(t *testing.T) {
 	worker.Subscribe("$share/workers/jobs", 1)
 	worker.Unsubscribe("$share/workers/jobs")
 	no.publishNumbered(t, 0, "jobs", 3)
-	no.awaitOutput(t, 0, "group list -o json", `"expires"`)
+	no.awaitOutput(t, 0, "status", "the group has no subscriber")
 	no.mustRun(t, 0, false, "config set --confirm-risks limits.group_backlog_expiry=2s", "3 messages of $share/workers/jobs", "pass --yes")
 	no.mustRun(t, 0, true, "config unset --confirm-risks connectors.copy", "applied version 3")
 }
@@ -235,7 +235,7 @@ func TestMissingSecretDisablesOnlyItsFeature(t *testing.T) {
 				t.Error("an anonymous client is accepted")
 			}
 			no.awaitReady(t, http.StatusServiceUnavailable, "no client can log in")
-			no.mustRun(t, 0, true, "config set limits.max_queued_messages=50000", "unavailable: connectors.copy.url")
+			no.mustRun(t, 0, true, "config set limits.max_subscriptions=200000", "unavailable: connectors.copy.url")
 			no.mustRun(t, 0, true, "queue show connector.copy -o json", `"capture":["a"]`)
 			no.mustRun(t, 0, false, "config set --yes access.jwt.issuer=other", "no such file")
 
@@ -340,7 +340,7 @@ func TestNodeWithDataIsNeverReset(t *testing.T) {
 	for name, store := range map[string]func(*testing.T, *nodes){
 		"queue":   func(t *testing.T, no *nodes) { no.mustRun(t, 0, true, "queue create orders") },
 		"user":    func(t *testing.T, no *nodes) { no.mustRun(t, 0, true, "user add --generate anna") },
-		"setting": func(t *testing.T, no *nodes) { no.mustRun(t, 0, true, "config set limits.max_queued_messages=50000") },
+		"setting": func(t *testing.T, no *nodes) { no.mustRun(t, 0, true, "config set limits.max_subscriptions=200000") },
 		"history": func(_ *testing.T, no *nodes) {
 			no.joinClean(0, "writer").Publish(wire.Publish{Topic: "a", Payload: "b", QoS: 1})
 			no.list[0].Stop() // writes the history

@@ -126,7 +126,7 @@ func TestImportKeepsPropertiesOptionsAndQoS2State(t *testing.T) {
 		_ = os.WriteFile(to, data, 0o600)
 	}
 	for _, restarts := range []bool{false, true} {
-		n, admin := startForImport(t)
+		n, admin := startForImport(t, "limits.max_session_expiry=7d")
 		const counts = "{3 0 0 0} {2 0 0 0} {2 0 0 0} {5 0 0 0}"
 		wantImport(t, admin, counts, "--dry-run", file)
 		if r := wantImport(t, admin, counts, file); r.Unowned != 1 || r.Shortened != 1 || len(r.Warnings) != 0 {

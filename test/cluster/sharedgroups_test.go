@@ -156,9 +156,9 @@ func (g groupRig) checkWill() {
 // The backlog keeps receiving after its only member has unsubscribed, or started a clean session.
 func (g groupRig) checkRestart() {
 	g.join(0, "first", 1, 3600, 10).Unsubscribe(g.filter())
-	g.awaitOutput(g.t, 1, "group list restart -o json", `"members":0`, `"expires"`)
+	g.awaitOutput(g.t, 1, "group list restart -o json", `"members":0`)
 	g.publishNumbered(g.t, 1, g.name, 5)
-	g.awaitOutput(g.t, 0, "status", "no_members", g.filter(), "is deleted at")
+	g.awaitOutput(g.t, 0, "status", "no_members", g.filter(), "the group has no subscriber")
 	g.expectAll(g.take(g.join(2, "second", 1, 3600, 10), 5), 5)
 	g.joinClean(1, g.name+"second")
 	g.publishNumbered(g.t, 1, g.name, 5)

@@ -29,7 +29,7 @@ var (
 // the first third of a run. A read cache of the default size would take over an hour to fill, which
 // looks like a leak.
 var soakSettings = []string{
-	"presence.enabled=true", "presence.expiry=5m", "history.max_age=5m", "admin.pprof=true",
+	"presence.enabled=true", "presence.expiry=5m", "history.max_age=5m", "limits.group_backlog_expiry=5m", "admin.pprof=true",
 	"queues.declared.jobs.partitions=3", "queues.declared.jobs.lease=10s", "queues.read_cache=1MiB",
 	"connectors.db.keep_written=5m", "connectors.db.timeout=2s",
 	"connectors.db.out={from: $tenants/+/telemetry/+, to: readings, columns: {id: id, n: payload.n}}",

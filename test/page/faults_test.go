@@ -52,7 +52,7 @@ func TestFaultsAreFound(t *testing.T) {
 	}{
 		{"a client is denied", nil, []string{"meter: publish refused 6 times, most recently for plant/config", "rules.yaml:2 denies it"}},
 		{"what the rule says", []string{rules + ":2"}, []string{"- deny: publish", "topics: plant/config"}},
-		{"a queue is full", []string{"alerts"}, []string{"the queue holds 5 of at most 5 messages; new messages are rejected; no consumers are connected", "No consumer groups"}},
+		{"a queue is full", []string{"alerts"}, []string{"the queue has reached max_depth (5), so new messages are rejected; no consumers are connected", "No consumer groups"}},
 		{"who is refused by it", nil, []string{"gauge", "$queue/alerts the queue is full"}},
 		{"a consumer refuses everything", []string{"orders"}, []string{"rejected by a consumer till returned 0x99 billing"}},
 		{"who that is", nil, []string{"client till rejected 3 messages with reason code 0x99"}},

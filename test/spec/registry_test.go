@@ -195,7 +195,7 @@ func conformance(t *testing.T) string {
 	b.WriteString("The tests run on both network back ends (epoll and portable), over TCP and WebSocket. Tests that split packets, send\n")
 	b.WriteString("large packets or close connections also run over TLS and secure WebSocket.\n\n")
 	b.WriteString("One default deviates from the text of MQTT 5.0, section 4.8.2: a shared subscription with a persistent member outlives its last\n")
-	b.WriteString("subscription by five minutes. To turn that off, set `limits.group_backlog_expiry` to 0.\n\n")
+	b.WriteString("subscription. To turn that off, set `limits.group_backlog_expiry` to 0.\n\n")
 	b.WriteString("To test one statement on all of its back ends and transports, run `go test ./test/spec -run 'TestMQTT5/MQTT-3.1.2-24'`.\n")
 	byID := map[string]statement{}
 	for i, l := range lists {
