@@ -58,7 +58,7 @@ var reasons = [Reasons]struct {
 	Offline: {"offline", "offline", true,
 		"The subscriber was offline, and QoS 0 messages are not queued."},
 	NotAuthorized: {"not_authorized", "denied", true,
-		"The subscriber or the publisher lost its authorization before the message was sent."},
+		"The subscriber lost its authorization, or the publisher's messages were purged, before the message was sent."},
 	Rejected: {"rejected", "rejected", true,
 		"The subscriber acknowledged the message with an error reason code."},
 	SessionEnded: {"session_ended", "unsent", true,
