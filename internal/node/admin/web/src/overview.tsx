@@ -136,6 +136,8 @@ const drops: Record<string, string> = {
   not_authorized: 'authorization revoked',
   rejected: 'rejected by the subscriber',
   session_ended: 'session ended with queued messages',
+  session_share_full: 'sessions at their share of the disk or memory',
+  session_abandoned: 'abandoned session deleted on a nearly full disk',
   session_purged: 'session purged by an operator',
   unacknowledged: 'session ended with unacknowledged messages',
   replay_overflow: 'buffer full during history replay',
