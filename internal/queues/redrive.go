@@ -38,8 +38,8 @@ type RedriveRequest struct {
 	// redriven, oldest first within each partition.
 	Letters []MessageID
 	Limit   int // maximum number of dead letters to process
-	// TimeLimit ends a wait, and keeps further batches from starting. It does not end the search for
-	// the first dead letter that can leave, because each call starts at the oldest one.
+	// TimeLimit ends a wait, and keeps further batches from starting. It does not end the search
+	// for the first dead letter that can leave, because each call starts at the oldest one.
 	TimeLimit time.Duration
 }
 

@@ -9,8 +9,8 @@ import (
 // consumer. From a work queue or backlog, it therefore gets only the messages that were stored
 // since it subscribed or connected. It gets no dead letters, which need an acknowledgement.
 
-// findSince returns the node time from which the consumer may receive messages. The caller must hold
-// the client's mutex, as for isTooOld.
+// findSince returns the node time from which the consumer may receive messages. The caller must
+// hold the client's mutex, as for isTooOld.
 func (c *consumer) findSince() int64 {
 	switch {
 	case c.sub.QoS > 0 || c.stream:

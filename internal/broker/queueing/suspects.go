@@ -16,8 +16,8 @@ import (
 // batch. Only the lease or the connection limits the pause during a suspect's last attempt.
 const maxSuspectPause = 10 * time.Second
 
-// suspectIsolation is the part of clientConsumers that isolates suspects. All functions in this file
-// but RunTask require the client's mutex.
+// suspectIsolation is the part of clientConsumers that isolates suspects. All functions in this
+// file but RunTask require the client's mutex.
 type suspectIsolation struct {
 	pause *suspectPause // nil if there is none
 	// hasTimedOut is set from the timeout of a pause until the client next settles a message.

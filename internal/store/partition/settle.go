@@ -106,8 +106,8 @@ func (d *Dispatcher) Release(t LeaseToken) bool {
 }
 
 // Fail ends the lease of a message that the member was processing when it lost its connection. The
-// delivery counts toward MaxDeliveries, and the message is available again without a backoff. Call it
-// before releasing the member's other messages, which are suspects too.
+// delivery counts toward MaxDeliveries, and the message is available again without a backoff. Call
+// it before releasing the member's other messages, which are suspects too.
 func (d *Dispatcher) Fail(t LeaseToken) bool {
 	n := d.lookup(t, leaseInFlight)
 	if n == 0 {

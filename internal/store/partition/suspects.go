@@ -27,14 +27,16 @@ type suspicion uint8
 
 const (
 	notSuspected suspicion = iota
-	// suspectedOnce is common after a restart or a network fault, and does not slow deliveries down.
+	// suspectedOnce is common after a restart or a network fault, and does not slow deliveries
+	// down.
 	suspectedOnce
 	suspectedAgain
 )
 
 // maxConsecutiveSuspects is the number of a member's oldest messages that are all retried alone. It
 // covers the default windows. Of the later ones, only those at positions that are powers of two
-// are. They divide a large window into batches, so that a few more failures find the poison message.
+// are. They divide a large window into batches, so that a few more failures find the poison
+// message.
 const maxConsecutiveSuspects = 20
 
 // suspectAll records a failure of member m for all the messages that it has in flight.
@@ -62,8 +64,8 @@ func (d *Dispatcher) suspectAll(c *groupDispatchState, m *GroupMember) {
 	}
 }
 
-// inheritSuspects derives the suspects of a new leader from the replicated failures. Those without a
-// backoff were caused by a lost connection or an expired lease.
+// inheritSuspects derives the suspects of a new leader from the replicated failures. Those without
+// a backoff were caused by a lost connection or an expired lease.
 func inheritSuspects(all failures) map[uint64]suspicion {
 	suspects := map[uint64]suspicion{}
 	for offset, f := range all {

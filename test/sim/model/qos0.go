@@ -8,8 +8,8 @@ func (g *consumerGroup) hasHadQoS0Member() bool {
 	return slices.ContainsFunc(g.joins, func(join write[Subscription]) bool { return join.value.QoS == 0 })
 }
 
-// checkQoS0Consumer checks that a QoS 0 consumer of a work queue receives no message that was stored
-// before it subscribed or connected.
+// checkQoS0Consumer checks that a QoS 0 consumer of a work queue receives no message that was
+// stored before it subscribed or connected.
 func (b *Broker) checkQoS0Consumer(c *Connection, g *consumerGroup, filter string, m *Message) {
 	q, r := &b.queue, c.session.subscriptions[filter]
 	isQoS0 := r.must(c.begin, never, func(sub Subscription) bool { return sub.QoS == 0 })
