@@ -363,6 +363,9 @@ func (p *Plan) isStored(topic string) bool {
 
 // listSettings returns the settings that the plan applies to every node, as KEY=VALUE.
 func (p *Plan) listSettings() []string {
+	if p.Keeping != nil {
+		return nil
+	}
 	// Set history.max_bytes explicitly. Its default depends on the capacity of the disk, and some
 	// faults change that capacity.
 	settings := []string{fmt.Sprint("history.enabled=", p.History), "history.max_bytes=1GiB"}

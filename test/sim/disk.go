@@ -44,10 +44,11 @@ func (d sharedDisk) sizeOf(name string) (bytes int64) {
 }
 
 // chargeExisting charges the files that have survived a power loss, even if the disk is full.
-func (d sharedDisk) chargeExisting() {
+// foreign is the size of other programs' files, in bytes.
+func (d sharedDisk) chargeExisting(foreign int64) {
 	space, _ := d.logs.Space("") // the disk has power
 	d.logs.SetCapacity(unlimitedCapacity)
-	_ = d.logs.Charge(d.sizeOf("/"))
+	_ = d.logs.Charge(d.sizeOf("/") + foreign)
 	d.logs.SetCapacity(space.Total)
 }
 

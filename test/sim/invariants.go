@@ -69,6 +69,11 @@ const (
 	// ruleSpace: without further writes, the files of a node shrink to three times its live data
 	// plus spaceAllowance within reclaimTime. A node whose disk was full then accepts publishes.
 	ruleSpace = "space"
+	// ruleKept: with default settings, an acknowledged message leaves undelivered only because a
+	// client or an operator asked for that, or because its holder has used up its share of the
+	// disk. Only the oldest messages of a session then leave, or those of a backlog whose messages
+	// have another receiver. That receiver is not held up.
+	ruleKept = "kept"
 	// ruleWait: a client of a healthy node gets each response by livenessRun.deadline.
 	ruleWait = "wait"
 	// ruleWork: the frames between nodes and the log entries stay within a bound for each request.

@@ -42,7 +42,8 @@ type Machine struct {
 	up          time.Time     // boot time of the machine
 	ahead       time.Duration // offset of the machine's wall clock
 	boots       int
-	low, full   int // number of lowDisk and fullDisk faults in progress
+	low, full   int   // number of lowDisk and fullDisk faults in progress
+	foreign     int64 // size of another program's file on the disk, in bytes
 	reloads     int
 	file        string       // a key of editedFiles, or ""
 	lacksSecret bool         // see secretVariable
@@ -90,10 +91,12 @@ func (m *Machine) loadConfig(more ...string) (*config.Config, error) {
 	settings := append(m.plan.listSettings(),
 		"listeners.mqtt.address="+m.at(clientPort), "admin.address="+m.at(adminPort), "admin.token="+adminToken,
 		"node.name="+m.Name, "node.data_dir=/data", "node.loops=1",
-		"network.backend=portable", "limits.max_queued_messages=100000", "storage.min_free=256MiB",
-		// The broker delays each of the oversizedAttempts, and all of them must fit in answerTime.
-		"limits.refusal_delay=1s",
+		"network.backend=portable",
 	)
+	if m.plan.Keeping == nil {
+		// The broker delays each of the oversizedAttempts, and all of them must fit in answerTime.
+		settings = append(settings, "limits.refusal_delay=1s", "limits.max_queued_messages=100000", "storage.min_free=256MiB")
+	}
 	if !m.plan.Standalone {
 		join := make([]string, len(m.all))
 		for i, other := range m.all {
@@ -249,6 +252,22 @@ func (m *Machine) limitSpace(kind faultKind, by int) {
 	m.applyCapacity()
 }
 
+// growForeignFile has another program use all but the given bytes of the free disk space.
+func (m *Machine) growForeignFile(left int64) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if space, err := m.logs.Space(""); err == nil && space.Free > left && m.logs.Charge(space.Free-left) == nil {
+		m.foreign += space.Free - left
+	}
+}
+
+func (m *Machine) removeForeignFile() {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	_ = m.logs.Charge(-m.foreign) // cannot fail
+	m.foreign = 0
+}
+
 // applyCapacity sets the size of the disk. The caller holds mu.
 func (m *Machine) applyCapacity() {
 	switch {
@@ -256,8 +275,10 @@ func (m *Machine) applyCapacity() {
 		m.logs.SetCapacity(0)
 	case m.low > 0:
 		m.logs.SetCapacity(lowCapacity)
-	case len(m.plan.Fills) > 0:
+	case len(m.plan.Fills) > 0, m.plan.Keeping != nil && m.plan.Keeping.hasSmallDisk():
 		m.logs.SetCapacity(smallCapacity)
+	case m.plan.Keeping != nil:
+		m.logs.SetCapacity(roomyCapacity)
 	default:
 		m.logs.SetCapacity(unlimitedCapacity)
 	}
@@ -322,7 +343,7 @@ func (m *Machine) Kill() {
 	m.logs.CutPower(1)
 	m.logs, m.state, m.up = m.logs.Crash(), state, time.Now()
 	m.hasExited.Store(true)
-	m.tables().chargeExisting()
+	m.tables().chargeExisting(m.foreign)
 	m.boots++
 	m.mu.Unlock()
 	p.Kill()

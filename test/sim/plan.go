@@ -22,6 +22,8 @@ type Plan struct {
 	Fills []Fill
 	// Liveness, if it is not nil, replaces the clients and faults.
 	Liveness *Liveness
+	// Keeping, if it is not nil, replaces the clients and faults, and runs with default settings.
+	Keeping *Keeping
 
 	History     bool // enables message history
 	HistoryRate int  // history.max_rate in bytes per second; 0 means the default
@@ -93,6 +95,9 @@ func Make(seed uint64) *Plan {
 	}
 	if seed >= firstSequenceSeed {
 		return generateSequence(seed)
+	}
+	if seed >= firstKeptSeed {
+		return planKeeping(seed)
 	}
 	if seed >= firstLivenessSeed {
 		return planLiveness(seed)
@@ -181,6 +186,7 @@ const (
 	firstRaceSeed            = 100_000_000
 	firstSpaceSeed           = 110_000_000
 	firstLivenessSeed        = 120_000_000
+	firstKeptSeed            = 130_000_000
 	firstSequenceSeed        = 200_000_000
 	firstFileSeed            = 300_000_000
 )
@@ -301,6 +307,9 @@ func (p *Plan) String() string {
 	}
 	if p.Liveness != nil {
 		fmt.Fprintf(&b, "            %+v\n", *p.Liveness)
+	}
+	if p.Keeping != nil {
+		fmt.Fprintf(&b, "            %s\n", formatFields(*p.Keeping))
 	}
 	if p.Sequence != nil {
 		b.WriteString(p.Sequence.String())

@@ -268,9 +268,11 @@ func (r *fillRun) awaitAccepted(p *mqtt.Publish) {
 	}
 }
 
-// payload returns the payload of a message. It begins with the number, and cannot be compressed.
-func (r *fillRun) payload(number int) []byte {
-	b := make([]byte, r.Size)
+func (r *fillRun) payload(number int) []byte { return numberedPayload(number, r.Size) }
+
+// numberedPayload returns a payload that begins with the number, and cannot be compressed.
+func numberedPayload(number, size int) []byte {
+	b := make([]byte, size)
 	seed := [32]byte{byte(number), byte(number >> 8), byte(number >> 16)}
 	_, _ = rand.NewChaCha8(seed).Read(b) // never fails
 	binary.BigEndian.PutUint32(b, uint32(number))

@@ -92,6 +92,8 @@ func (p *Plan) Run(log *slog.Logger) *RunReport {
 		awaitClients = w.runSequence()
 	} else if p.Liveness != nil {
 		awaitClients = w.runLiveness()
+	} else if p.Keeping != nil {
+		awaitClients = w.runKeeping()
 	} else if len(p.Fills) > 0 {
 		awaitClients = w.runFills()
 	} else {
