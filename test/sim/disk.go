@@ -2,6 +2,7 @@ package sim
 
 import (
 	"path"
+	"sync"
 	"sync/atomic"
 	"syscall"
 
@@ -14,9 +15,16 @@ import (
 type sharedDisk struct {
 	*pebblefs.MemFS
 	logs *faultydisk.Disk
+	*sharedDiskState
+}
+
+// sharedDiskState is the part of a sharedDisk that lasts as long as a node's process.
+type sharedDiskState struct {
 	// hasExited is set when the process has ended. Its goroutines then write to files that no
 	// longer exist, until they exit too.
-	hasExited *atomic.Bool
+	hasExited atomic.Bool
+	// otherNames maps each name of a file that has two names to the other one.
+	otherNames sync.Map
 }
 
 // charge is like faultydisk.Disk.Charge.
@@ -55,10 +63,14 @@ func (d sharedDisk) chargeExisting(foreign int64) {
 // replacing runs an operation that removes or overwrites a file, and frees that file's space.
 func (d sharedDisk) replacing(name string, operation func() error) error {
 	size, err := d.sizeOf(name), operation()
-	if err == nil {
-		_ = d.charge(-size) // cannot fail
+	if err != nil {
+		return err
 	}
-	return err
+	if other, isLinked := d.otherNames.LoadAndDelete(name); isLinked {
+		d.otherNames.Delete(other)
+		return nil
+	}
+	return d.charge(-size)
 }
 
 func (d sharedDisk) Create(name string, c pebblefs.DiskWriteCategory) (f pebblefs.File, err error) {
@@ -84,12 +96,14 @@ func (d sharedDisk) Rename(from, to string) error {
 	return d.replacing(to, func() error { return d.MemFS.Rename(from, to) })
 }
 
-// Link charges the file a second time, because removing either name frees its size.
+// Link takes no space, like a hard link. The file's space is freed with its last name.
 func (d sharedDisk) Link(from, to string) error {
-	if err := d.charge(d.sizeOf(from)); err != nil {
+	if err := d.MemFS.Link(from, to); err != nil {
 		return err
 	}
-	return d.MemFS.Link(from, to)
+	d.otherNames.Store(from, to)
+	d.otherNames.Store(to, from)
+	return nil
 }
 
 // chargedFile is a file of a sharedDisk. Pebble only appends to its files.

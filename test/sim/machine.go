@@ -11,7 +11,6 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	pebblefs "github.com/cockroachdb/pebble/v2/vfs"
@@ -45,11 +44,11 @@ type Machine struct {
 	low, full   int   // number of lowDisk and fullDisk faults in progress
 	foreign     int64 // size of another program's file on the disk, in bytes
 	reloads     int
-	file        string       // a key of editedFiles, or ""
-	lacksSecret bool         // see secretVariable
-	damaged     bool         // a fault has flipped bits on the disks
-	rebuilt     bool         // the node has quarantined its data; set by checkDamage
-	hasExited   *atomic.Bool // see sharedDisk
+	file        string // a key of editedFiles, or ""
+	lacksSecret bool   // see secretVariable
+	damaged     bool   // a fault has flipped bits on the disks
+	rebuilt     bool   // the node has quarantined its data; set by checkDamage
+	diskState   *sharedDiskState
 	process     *Process
 	node        *node.Node // nil while the node is down
 }
@@ -127,7 +126,7 @@ func (m *Machine) Start(ctx context.Context) error {
 		return err
 	}
 	m.mu.Lock()
-	m.hasExited = new(atomic.Bool)
+	m.diskState = new(sharedDiskState)
 	process, disk := m.net.Run(m.addr), storage.Disk{Log: m.logs, State: m.tables(), Segment: cmp.Or(m.plan.SegmentSize, 1<<20)}
 	m.logs.Watch(m.delayWrite)
 	m.applyCapacity()
@@ -153,7 +152,7 @@ func (m *Machine) Start(ctx context.Context) error {
 }
 
 // tables returns the file system of the session store. The caller holds mu.
-func (m *Machine) tables() sharedDisk { return sharedDisk{m.state, m.logs, m.hasExited} }
+func (m *Machine) tables() sharedDisk { return sharedDisk{m.state, m.logs, m.diskState} }
 
 // processNumber identifies the node's goroutines; see setProcess.
 func (m *Machine) processNumber() int { return 1 + slices.Index(m.all, m) }
@@ -327,7 +326,7 @@ func (m *Machine) Stop(ctx context.Context) error {
 		_ = lock.Close() // cannot fail
 	} else {
 		m.state = m.state.CrashClone(pebblefs.CrashCloneCfg{UnsyncedDataPercent: 100, RNG: m.rng})
-		m.hasExited.Store(true)
+		m.diskState.hasExited.Store(true)
 	}
 	return err
 }
@@ -342,7 +341,7 @@ func (m *Machine) Kill() {
 	state := m.state.CrashClone(pebblefs.CrashCloneCfg{UnsyncedDataPercent: 50 * m.rng.IntN(3), RNG: m.rng})
 	m.logs.CutPower(1)
 	m.logs, m.state, m.up = m.logs.Crash(), state, time.Now()
-	m.hasExited.Store(true)
+	m.diskState.hasExited.Store(true)
 	m.tables().chargeExisting(m.foreign)
 	m.boots++
 	m.mu.Unlock()

@@ -1,6 +1,8 @@
 package sim
 
 import (
+	"errors"
+	"log/slog"
 	"testing"
 	"time"
 
@@ -41,5 +43,25 @@ func TestSpaceReturns(t *testing.T) {
 				t.Error(s)
 			}
 		})
+	}
+}
+
+// A hard link needs no space. If it failed on a full disk, Pebble would copy an imported table
+// instead, and leave the partial copy behind.
+func TestLinkTakesNoSpace(t *testing.T) {
+	m := newMachine(nil, 1, 0, slog.Default())
+	m.diskState = new(sharedDiskState)
+	m.logs.SetCapacity(1500)
+	disk := m.tables()
+	f, err := disk.Create("first", "")
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, err = f.Write(make([]byte, 1000))
+	if err := errors.Join(err, f.Close(), disk.Link("first", "second"), disk.Remove("first")); err != nil || m.logs.Used() != 1000 {
+		t.Errorf("%d bytes are used with one name left: %v", m.logs.Used(), err)
+	}
+	if err := disk.Remove("second"); err != nil || m.logs.Used() != 0 {
+		t.Errorf("%d bytes are used without a name: %v", m.logs.Used(), err)
 	}
 }
