@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/store/datadir"
 	"github.com/millrace-mq/millrace/test/tier"
 )
 
@@ -44,6 +45,44 @@ func TestSpaceReturns(t *testing.T) {
 			}
 		})
 	}
+}
+
+// A node loses power while a compaction has filled its disk. It must start without further space,
+// and with the tables that it had.
+func TestNodeStartsAfterUnfinishedCompaction(t *testing.T) {
+	if delegate(t) {
+		return
+	}
+	p := &Plan{Seed: 1, Nodes: 1, Standalone: true, Length: 20 * time.Second,
+		Faults: []Fault{{Kind: restart, At: 2 * time.Second}, {Kind: lowDisk, At: 5 * time.Second, For: 15 * time.Second}},
+		Clients: []PlannedClient{
+			{Name: "publisher", Role: publisher, QoS: 1, Topic: "t/0", Interval: 200 * time.Millisecond, Size: 10},
+			{Name: "offline", Role: subscriber, QoS: 1, Topic: "t/0", Persistent: true, OnlineFor: time.Second, OfflineFor: time.Hour},
+		},
+	}
+	p.script = func(w *World) {
+		w.sleep(6 * time.Second)
+		ends := w.recordFault(&Fault{Kind: kill})
+		defer ends()
+		w.restartNode(w.nodes[0], 0, func(m *Machine) {
+			m.Kill()
+			_ = m.logs.Remove("/data/" + datadir.BallastFile) // a full disk has released it
+			m.growForeignFile(4 << 20)
+			space, _ := m.logs.Space("")
+			table, err := sharedDisk{MemFS: m.state, logs: m.logs, sharedDiskState: new(sharedDiskState)}.Create(stateDir+"/000999.sst", "")
+			if err == nil {
+				_, err = table.Write(make([]byte, space.Free))
+			}
+			if err != nil || table.Close() != nil {
+				t.Errorf("cannot write the table: %v", err)
+			}
+		})
+		if time.Since(w.epoch) > 15*time.Second {
+			t.Error("the node starts only when the disk has grown")
+		}
+		w.nodes[0].removeForeignFile()
+	}
+	checkPlan(t, p)
 }
 
 // A hard link needs no space. If it failed on a full disk, Pebble would copy an imported table

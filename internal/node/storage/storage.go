@@ -172,6 +172,11 @@ func (s *Storage) openFiles(ctx context.Context, o *Options, hasForeignContact b
 	}
 	applied := func(int) uint64 { return 0 }
 	if cfg.Sessions.Durable || cfg.Presence.Enabled {
+		if int64(space.Free) < s.minFree {
+			if err := sessionstore.RemoveUnusedTables(so); err != nil {
+				return err
+			}
+		}
 		tables, err := sessionstore.OpenStore(so)
 		if err != nil {
 			return err
