@@ -41,3 +41,16 @@ func TestLostMessageIsNotKept(t *testing.T) {
 		t.Errorf("not found: %v", s)
 	}
 }
+
+// A node that restarts while another program's file fills its disk must not take the remaining
+// space for the size of the disk.
+func TestRestartBesideForeignFileKeepsMessages(t *testing.T) {
+	if delegate(t) {
+		return
+	}
+	for holder, kind := range map[fillStore]faultKind{inBacklog: restart, inSession: kill} {
+		k := newKeeping(foreignFile, rand.New(rand.NewPCG(1, 1)))
+		k.Holder, k.IsEarly, k.LateFault = holder, true, Fault{Kind: kind, At: time.Second, For: time.Second}
+		checkPlan(t, &Plan{Seed: 1, Nodes: 1, Standalone: true, Keeping: k})
+	}
+}

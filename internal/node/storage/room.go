@@ -1,11 +1,15 @@
 package storage
 
 import (
+	"context"
+	"encoding/json"
+	"log/slog"
 	"sync"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/cluster/replicas"
 	"github.com/millrace-mq/millrace/internal/platform/clock"
+	"github.com/millrace-mq/millrace/internal/store/datadir"
 )
 
 const (
@@ -23,6 +27,8 @@ const (
 // roomMeter tells the growth of the node's own data from that of other files on its disk. The
 // capacity is the size of the own files plus the free space, so only other files change it.
 type roomMeter struct {
+	saved savedCapacity // owned by saveCapacity
+
 	mu           sync.Mutex
 	startedAt    int64 // on the node's clock, in milliseconds
 	recent, week peak  // of the capacity
@@ -68,4 +74,45 @@ func (s *Storage) measureRoom(c *clock.Clock) replicas.Room {
 		d.capacity += s.Sessions.Tables.FileBytes()
 	}
 	return s.room.measure(d, c.Now())
+}
+
+// savedCapacity is the content of datadir.CapacityFile, in bytes. Without it, a restart would make
+// the space that another program has just taken look like a smaller disk, and messages would be
+// dropped.
+type savedCapacity struct {
+	Total    int64 `json:"total"`
+	Capacity int64 `json:"capacity"` // the recent peak
+}
+
+// startRoomMeter continues with the capacity that the previous process has saved on this disk. now
+// is on the node's clock.
+func (s *Storage) startRoomMeter(now int64) {
+	m := &s.room
+	m.startedAt = now
+	if s.Dir.ReadJSON(datadir.CapacityFile, &m.saved) != nil || m.saved.Total != s.diskSize {
+		m.saved = savedCapacity{}
+	}
+	m.recent.observe(m.saved.Capacity, now, takenPeriod)
+}
+
+// keepSavingCapacity runs saveCapacity on the reclaimer's schedule, until the storage is closed.
+func (s *Storage) keepSavingCapacity(log *slog.Logger, c *clock.Clock) {
+	r := &reclaimer{Storage: s, log: log, clock: c}
+	s.healer.running.Go(func() { r.repeat("capacity", nil, s.saveCapacity) })
+}
+
+// saveCapacity is a reclaimStep that saves the recent peak of the capacity if it has changed.
+func (s *Storage) saveCapacity(context.Context, bool) (hasMore bool, err error) {
+	m := &s.room
+	m.mu.Lock()
+	next := savedCapacity{Total: s.diskSize, Capacity: max(m.recent.current, m.recent.previous)}
+	m.mu.Unlock()
+	if change := next.Capacity - m.saved.Capacity; max(change, -change) > next.Capacity/noiseDivisor {
+		text, _ := json.Marshal(next) // cannot fail: only numbers
+		// After a failure, such as a full disk, a later step tries again.
+		if s.Dir.Write(datadir.CapacityFile, string(text)+"\n") == nil {
+			m.saved = next
+		}
+	}
+	return next.Capacity == 0, nil
 }

@@ -128,6 +128,7 @@ func open(ctx context.Context, o *Options, hasForeignContact bool) (*Storage, er
 	}
 	s.watchFailures()
 	s.startReclaimer(log, o.Clock)
+	s.keepSavingCapacity(log, o.Clock)
 	if settings := cfg.Storage; settings.ScrubInterval > 0 {
 		s.healer.running.Go(func() { s.keepScrubbing(log, settings) })
 	}
@@ -235,7 +236,7 @@ func (s *Storage) openLogs(ctx context.Context, o *Options) error {
 	if err := s.Sessions.open(s.logs, node); err != nil {
 		return err
 	}
-	s.room.startedAt = o.Clock.Now()
+	s.startRoomMeter(o.Clock.Now())
 	ro := replicas.Options{Log: o.Log, Clock: o.Clock, Disk: s.WAL, Room: func() replicas.Room { return s.measureRoom(o.Clock) }}
 	var visit func(uint64, net.Conn)
 	if owners := s.Owners(); owners != nil {
