@@ -29,6 +29,9 @@ const (
 	lightNodeFactor = 4
 	// creditDivisor limits what the queues may grow back after they have shrunk at their share.
 	creditDivisor = 16
+	// The sessions that were connected last keep up to maxSpared bytes each, until they add up to
+	// the size of all queues divided by sparedDivisor.
+	maxSpared, sparedDivisor = 1 << 20, 8
 	// The queues may take memoryEighths eighths of the memory limit after a failover.
 	memoryEighths = 3
 )
@@ -154,6 +157,8 @@ type sharedQueue struct {
 	policy        session.OverflowPolicy
 	shard         int
 	bytes, memory int64
+	seenAt        int64 // when the client was last connected, on the node's clock
+	spared        int64 // see spareRecent
 }
 
 func bytesOf(q *sharedQueue) int64       { return q.bytes }
@@ -191,8 +196,14 @@ func (s *SessionShare) takeCensus(now int64) *sessionCensus {
 				n.settled[shard] = nil
 			}
 			if c.sess.FollowsShare() {
-				owner := queueOwner{c.tenant(), c.user()}
-				n.queues = append(n.queues, sharedQueue{c, owner, c.sess.Limits().Overflow, shard, int64(bytes), int64(c.sess.QueueMemory())})
+				q := sharedQueue{
+					c: c, owner: queueOwner{c.tenant(), c.user()}, policy: c.sess.Limits().Overflow, shard: shard,
+					bytes: int64(bytes), memory: int64(c.sess.QueueMemory()), seenAt: c.durable.lastSeen.At,
+				}
+				if c.activeConn != nil {
+					q.seenAt = now
+				}
+				n.queues = append(n.queues, q)
 			}
 		}
 	})
@@ -253,6 +264,9 @@ func (s *SessionShare) enforce(disk diskShare, budget, now int64) {
 	if status.Memory > status.Disk {
 		sizeOf = queueMemoryOf
 	}
+	if max(status.Disk, status.Memory) >= busyShare {
+		sizeOf = spareRecent(n.queues, sizeOf)
+	}
 	if q := findHeaviest(n.queues, sizeOf); q != nil {
 		status.HeaviestUser, status.HeaviestSession = q.owner.user, q.c.id()
 	}
@@ -279,6 +293,26 @@ func (s *SessionShare) memoryBudget() int64 {
 		budget /= 2
 	}
 	return budget
+}
+
+// spareRecent returns a function like sizeOf that leaves out a part of the queues whose clients
+// were connected last. Among many abandoned sessions, the longest queue can be so short that a few
+// commands for a working device would exceed it. spareRecent reorders queues.
+func spareRecent(queues []sharedQueue, sizeOf func(*sharedQueue) int64) func(*sharedQueue) int64 {
+	slices.SortFunc(queues, func(x, y sharedQueue) int {
+		return cmp.Or(cmp.Compare(y.seenAt, x.seenAt), cmp.Compare(x.c.id(), y.c.id()))
+	})
+	var left int64
+	for i := range queues {
+		left += sizeOf(&queues[i])
+	}
+	left /= sparedDivisor
+	for i := range queues {
+		q := &queues[i]
+		q.spared = min(sizeOf(q), maxSpared, left)
+		left -= q.spared
+	}
+	return func(q *sharedQueue) int64 { return max(0, sizeOf(q)-q.spared) }
 }
 
 // sumByOwner returns the total size of each user's queues.
@@ -348,11 +382,12 @@ func (s *SessionShare) giveWay(queues []sharedQueue, excess int64, sizeOf func(*
 	if excess <= 0 || len(queues) == 0 {
 		return
 	}
+	counted := spareRecent(queues, sizeOf)
 	// Each cut is rounded up to whole messages, so the last queues may not need theirs.
 	slices.SortFunc(queues, func(x, y sharedQueue) int {
-		return cmp.Or(cmp.Compare(sizeOf(&y), sizeOf(&x)), cmp.Compare(x.c.id(), y.c.id()))
+		return cmp.Or(cmp.Compare(counted(&y), counted(&x)), cmp.Compare(x.c.id(), y.c.id()))
 	})
-	for i, cut := range planCuts(queues, excess, sizeOf, byOwner) {
+	for i, cut := range planCuts(queues, excess, counted, byOwner) {
 		q := &queues[i]
 		if excess <= 0 || s.b.closing.Load() {
 			return

@@ -120,6 +120,25 @@ func TestShareOnlyStopsGrowth(t *testing.T) {
 	}
 }
 
+// A device that was connected recently keeps its commands, although it has the longest queue.
+func TestRecentSessionIsSpared(t *testing.T) {
+	r := newShareRig(t, feature.Keep)
+	for i := range 50 {
+		r.leaveSession(fmt.Sprint("gone", i), 3600)
+		r.send(fmt.Sprint("gone", i), 2, 50_000)
+	}
+	left := r.Now()
+	r.until("the clock has advanced", func() bool { return r.Now() > left+10 })
+	r.leaveSession("lamp", 3600)
+	r.share.enforce(diskShare{size: 1}, 0, r.Now())
+	r.send("lamp", 6, 50_000)
+	r.share.enforce(diskShare{size: 1}, 0, r.Now())
+	r.expectQueued("at the share", map[string]int{"lamp": 6})
+	if n := r.drops.Count(drop.SessionShareFull); n == 0 {
+		t.Error("no other session has given way")
+	}
+}
+
 func TestMemoryBudgetStopsGrowth(t *testing.T) {
 	const budget = 50_000
 	r := newShareRig(t, feature.Keep)
