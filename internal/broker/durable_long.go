@@ -85,7 +85,8 @@ type endedSession struct {
 func (d *durableSession) takeForDeletion() *endedSession {
 	e := &endedSession{shard: d.shard, sid: d.sid, clientID: d.c.id(), reportsTail: true, reason: drop.SessionEnded}
 	e.packed, e.unloaded = d.c.sess.TakeLongTail()
-	if d.pending != nil && d.pending.isAbandoned { // otherwise the messages are reported as a routine drop
+	// Unless the session was abandoned, its messages are reported as a routine drop.
+	if d.pending != nil && d.pending.isAbandoned {
 		e.reason = drop.SessionAbandoned
 		d.c.sess.PurgeFor(e.reason)
 	}

@@ -355,7 +355,8 @@ func (s *Session) CountExcess(l *Limits) int {
 		excess = max(0, n-maxMessages)
 	}
 	if maxBytes < oldBytes && bytes > maxBytes {
-		excess = max(excess, n-int(float64(n)*float64(maxBytes)/float64(bytes))) // assumes equal sizes
+		// The estimate assumes that the messages have equal sizes.
+		excess = max(excess, n-int(float64(n)*float64(maxBytes)/float64(bytes)))
 	}
 	return excess
 }
