@@ -69,7 +69,7 @@ var plantedFaults = []plantedFault{
 	{"kept: a work queue drops the messages that no group matches", "internal/store/partition/unmatched.go",
 		"m.settings.KeepsUnmatched != 0 && m.tracksPending()", "false"},
 	{"kept: a QoS 0 consumer empties a work queue", broker + "queueing/qos0.go",
-		"c.member.SetSince(c.presentSince)", "c.member.SetSince(0)"},
+		"return c.presentSince", "return 0"},
 	{"kept: removing a user withdraws its queued messages", broker + "accesscontrol_queued.go",
 		"ac.awaitsSweep != nil && ac.awaitsSweep() && ac.IsRevoked(m)", "ac.IsRevoked(m)"},
 	{"kept: another user's login deletes a session with messages", broker + "handshake_owner.go",
