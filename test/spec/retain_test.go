@@ -131,14 +131,15 @@ func retainHandling0(e *env) {
 	for range 3 {
 		s.Subscribe(e.topic("a/#"), 1)
 		seen := map[string]bool{}
-		for _, m := range drain(e, p, s) {
+		for range 5 {
+			m := s.Message()
 			if !m.Retain() || seen[m.Topic] {
 				e.Errorf("not retained, or twice: %v", m)
 			}
 			seen[m.Topic] = true
 		}
-		if len(seen) != 5 {
-			e.Errorf("%d of 5 retained messages came", len(seen))
+		for _, m := range drain(e, p, s) {
+			e.Errorf("an additional message came: %v", m)
 		}
 	}
 }
