@@ -277,9 +277,9 @@ func (r *adminRig) checkUsers() {
 	r.send(r.by, login.Token, "DELETE login", "")
 	r.expectToken(login.Token, http.StatusUnauthorized)
 	c := r.join(r.other, wire.Connect{Version: wire.V5, ClientID: "clara", Clean: true, Username: new("clara"), Password: new("new")})
-	c.Publish(wire.Publish{Topic: "of-clara", Payload: "x", QoS: 1, Retain: true})
+	c.Publish(wire.Publish{Topic: "open/of-clara", Payload: "x", QoS: 1, Retain: true})
 	r.change("DELETE user-messages?user=clara", "")
-	if got := r.read("retained?filter=of-clara"); strings.Contains(got, "of-clara") {
+	if got := r.read("retained?filter=open/of-clara"); strings.Contains(got, "of-clara") {
 		r.t.Errorf("a purged message is still retained: %s", got)
 	}
 	r.change("DELETE users/clara", "")
