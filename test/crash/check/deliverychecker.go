@@ -74,6 +74,9 @@ type messageDeliveries struct {
 	dead    bool // dead-lettered in the current term
 	stored  bool // the dead letter is stored
 	last    DeliveryOutcome
+	// If a message's first crash or timeout ends its last attempt, that attempt may be repeated
+	// once, because another message of the consumer may have been the cause.
+	isSuspect, mayRepeat bool
 }
 
 // NewDeliveries returns a DeliveryChecker that expects each of the given groups to receive every
@@ -122,8 +125,10 @@ func (d *DeliveryChecker) Delivered(group string, id uint64, at MessagePosition,
 	} else {
 		d.checkRedelivery(group, id, r, term, count)
 	}
-	r.out = true
-	r.count++
+	if !r.mayRepeat {
+		r.count++
+	}
+	r.out, r.mayRepeat = true, false
 	if count > 0 && count != r.count {
 		d.mu.add("group %s received message %d %d times from this leader, but the reported delivery count is %d", group, id, r.count, count)
 	}
@@ -147,8 +152,7 @@ func (d *DeliveryChecker) checkRedelivery(group string, id uint64, r *messageDel
 		// messages whose settlement or dead-lettering was not committed.
 		r.term = term
 		r.count = min(r.count, max(0, count-1)) // the last failures may not have been committed
-		r.settled = false
-		r.dead = false
+		r.settled, r.dead, r.isSuspect, r.mayRepeat = false, false, false, false
 	case r.settled:
 		d.mu.add("group %s received a redelivery of message %d, which it has settled", group, id)
 	case r.out:
@@ -192,6 +196,9 @@ func (d *DeliveryChecker) Ended(group string, id uint64, how DeliveryOutcome) {
 	if how == Disconnected {
 		r.count--
 	}
+	isCrash := how == Lost || how == LeaseEnded
+	r.mayRepeat = isCrash && !r.isSuspect && r.count == d.rules.MaxDeliveries
+	r.isSuspect = r.isSuspect || isCrash
 	r.settled = r.settled || how == Settled
 }
 
