@@ -196,12 +196,12 @@ func TestImportedSessionsKeepTheirOwners(t *testing.T) {
 	}
 	wantImport(t, admin, "{0 0 0 0} {5 1 0 0} {5 1 0 0} {5 1 0 0}", "--anonymous", "display2*", "--anonymous", "unverified", file)
 	early.Leave()
-	if thief, present := joinPersistent(t, n.Addr, wire.V5, "stolen", "ben"); present {
-		t.Error("ben has resumed anna's session")
-	} else {
-		thief.Leave()
+	thief := wire.Dial(t, wire.TCP, n.Addr, wire.V5, "thief")
+	thief.Write(wire.Connect{Version: wire.V5, ClientID: "stolen", Username: new("ben"), Password: new("ben")}.Bytes())
+	if code := thief.Expect(wire.CONNACK).Code; code != 0x85 {
+		t.Errorf("ben got reason code 0x%x for anna's session", code)
 	}
-	for id, user := range map[string]string{"own": "anna", "display": "", "display2": "", "unverified": ""} {
+	for id, user := range map[string]string{"own": "anna", "stolen": "anna", "display": "", "display2": "", "unverified": ""} {
 		mustResume(t, n.Addr, wire.V5, id, user).Deliver("to/"+id, "command")
 	}
 
