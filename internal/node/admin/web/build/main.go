@@ -55,7 +55,7 @@ func bundle(dir string) (map[string][]byte, error) {
 			"preact": lib("preact.mjs"), "preact/hooks": lib("hooks.mjs"), "uplot": lib("uPlot.esm.js"),
 		},
 		TsconfigRaw: "{}",
-		Banner:      map[string]string{"js": "/* With Preact and uPlot, MIT licence: internal/node/admin/web/lib/LICENSES */"},
+		Banner:      map[string]string{"js": "/* Preact, uPlot: MIT, see admin/web/lib/LICENSES */"},
 	})
 	if len(r.Errors) > 0 {
 		return nil, errors.New(api.FormatMessages(r.Errors, api.FormatMessagesOptions{})[0])

@@ -13,6 +13,9 @@ interface Group extends Record<'members' | 'connected' | 'depth' | 'in_flight' |
   expires?: string
 }
 
+/** Runs an operation on the backlog of a group. */
+const operate = <T,>(verb: string, g: Group) => callApi<T>('POST', 'shared-groups/' + verb, { name: g.name })
+
 export function Groups({ route }: { route: Route }) {
   const hasRole = useHasRole()
   const after = route.query.get('after') ?? '', search = route.query.get('search') ?? ''
@@ -20,7 +23,7 @@ export function Groups({ route }: { route: Route }) {
   const purge = (g: Group) => hasRole('operator') && g.depth > 0 && (
     <DialogButton
       label="Purge…" title="Purge the backlog" verb="Purge backlog" typed={g.name} danger
-      run={async () => `${count((await callApi<{ dropped: number }>('POST', 'shared-groups/purge', { name: g.name })).dropped)} messages purged.`}
+      run={async () => `${count((await operate<{ dropped: number }>('purge', g)).dropped)} messages purged.`}
     >
       <p>Deletes all {count(g.depth)} messages ({bytes(g.bytes)}) that wait for the group. This cannot be undone.</p>
     </DialogButton>
@@ -28,7 +31,7 @@ export function Groups({ route }: { route: Route }) {
   const remove = (g: Group) => hasRole('operator') && g.members === 0 && (
     <DialogButton
       label="Delete…" title="Delete the backlog" verb="Delete backlog" typed={g.name} danger
-      run={async () => { await callApi('POST', 'shared-groups/delete', { name: g.name }); return 'Backlog deleted.' }}
+      run={async () => { await operate('delete', g); return 'Backlog deleted.' }}
     >
       <p>Deletes the backlog and its {count(g.depth)} messages, and stores no further messages for the group. This cannot be undone.</p>
     </DialogButton>
@@ -37,7 +40,7 @@ export function Groups({ route }: { route: Route }) {
     <DialogButton
       label="Redrive…" title="Redrive the dead letters" verb="Redrive"
       run={async () => {
-        const r = await callApi<{ moved: number, expired: number }>('POST', 'shared-groups/redrive', { name: g.name })
+        const r = await operate<{ moved: number, expired: number }>('redrive', g)
         return `${count(r.moved)} messages moved.` + (r.expired ? ` ${count(r.expired)} skipped because they have expired.` : '')
       }}
     >
