@@ -28,8 +28,8 @@ type alarms struct {
 	minute  int64                // the minute when depths was last updated
 	// backlogs holds the connected clients that had a backlog at the last measurement.
 	backlogs map[string]slowClient
-	limits  limitWatch
-	losses  []lossRecord
+	limits   limitWatch
+	losses   []lossRecord
 }
 
 // Alarm is a condition that needs an operator's attention.

@@ -9,10 +9,6 @@ import (
 	"github.com/millrace-mq/millrace/internal/queues"
 )
 
-// backlogWarningRatio is the part of its limit at which the backlog of a group or a session raises
-// an alarm. It leaves an operator time to act before messages are dropped.
-const backlogWarningRatio = 0.75
-
 // sampleBacklogs fills in the metrics of shared subscription groups. Only the leader of a backlog
 // reports it by name, so that a sum over the nodes is right.
 func (m *Monitor) sampleBacklogs(s *metrics.Sample) {
