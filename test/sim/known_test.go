@@ -139,10 +139,11 @@ func TestReplayReachesBackAcrossDowntime(t *testing.T) {
 		return
 	}
 	const s = time.Second
-	p := Plan{Seed: 1, Nodes: 1, Standalone: true, History: true, Length: 10 * s, Clients: []PlannedClient{
+	// The power fails after the first messages were synced, which can take 10 seconds.
+	p := Plan{Seed: 1, Nodes: 1, Standalone: true, History: true, Length: 20 * s, Clients: []PlannedClient{
 		{Name: "publisher", Role: publisher, QoS: 1, Topic: "t/0", Interval: s / 10},
-		{Name: "latecomer", Role: subscriber, QoS: 1, Topic: "t/#", Replay: true, ConnectDelay: 9 * s},
-	}, Faults: []Fault{{Kind: killAll, At: 4 * s, For: s / 10}, {Kind: setDate, At: 6 * s, By: 6 * time.Hour}}}
+		{Name: "latecomer", Role: subscriber, QoS: 1, Topic: "t/#", Replay: true, ConnectDelay: 19 * s},
+	}, Faults: []Fault{{Kind: killAll, At: 14 * s, For: s / 10}, {Kind: setDate, At: 16 * s, By: 6 * time.Hour}}}
 	// The gap notice for the power loss excuses any loss from the invariants, so check directly.
 	replayed := false
 	p.plant = func(w *World) {
