@@ -269,6 +269,25 @@ func TestHealthyGroupOfTheSameUserMayFallBehind(t *testing.T) {
 	}
 }
 
+// An empty backlog stays open when its user is at its share, but not all of them can use that.
+func TestManyEmptyBacklogsStayNearTheirShare(t *testing.T) {
+	const backlogs, size = 64, shareDiskSize / 64
+	r := newShareRig(t, nil)
+	healthy := join(t, r.node, "healthy", true)
+	healthy.Subscribe("$share/healthy/other", 1)
+	r.relay(healthy, "other", 1)
+	for i := range backlogs {
+		r.abandon(fmt.Sprint("dead", i), fmt.Sprint("$share/dead/jobs/", i))
+	}
+	small := r.payload
+	r.payload = slices.Repeat(small, size/len(small))
+	for i := range backlogs {
+		r.publish(fmt.Sprint("jobs/", i))
+	}
+	r.payload = small
+	r.relay(healthy, "other", 100)
+}
+
 func TestDeadGroupsAreNoReceiversForEachOther(t *testing.T) {
 	r := newShareRig(t, nil)
 	r.abandon("dead", "$share/a/jobs", "$share/b/jobs", "$share/c/jobs")

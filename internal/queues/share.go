@@ -64,6 +64,7 @@ type holder struct {
 	owner                   string // such as "user alice"; "" for a single queue
 	disk, unmatched, memory atomic.Int64
 	partitions              atomic.Int64
+	spared                  atomic.Int64 // the sum of partitionShare.spared
 	step                    atomic.Int32 // quarters of the share in use when it was last checked
 }
 
@@ -101,6 +102,8 @@ func (qs *Set) leaveHolder(q *Queue) {
 type partitionShare struct {
 	disk, unmatched, memory atomic.Int64 // the last partition.Footprint; written under Partition.mu
 	active                  atomic.Int64 // likewise
+	isSpared                atomic.Bool  // the partition is open only because it is small
+	spared                  int64        // the bytes that it took meanwhile; guarded by Partition.mu
 	place                   atomic.Pointer[catalog.Placement]
 	room                    atomic.Pointer[measuredRoom]
 	// reported is the leader's state, which counts until reportedUntil. It is set only if the local
@@ -130,7 +133,13 @@ func (p *Partition) updateFootprint() {
 		f = p.mu.machine.Footprint()
 	}
 	s, h := &p.share, p.queue.holder
-	h.disk.Add(f.Disk - s.disk.Swap(f.Disk))
+	grown := f.Disk - s.disk.Swap(f.Disk)
+	h.disk.Add(grown)
+	if grown < 0 && s.spared > 0 || s.isSpared.Load() {
+		change := max(grown, -s.spared)
+		s.spared += change
+		h.spared.Add(change)
+	}
 	s.active.Store(f.Active)
 	if change := f.Unmatched - s.unmatched.Load(); change != 0 {
 		s.unmatched.Store(f.Unmatched)
@@ -176,9 +185,10 @@ func (qs *Set) freeIndexMemory() int64 {
 }
 
 // A dead consumer must not stop the healthy ones of the same user, so two kinds of partitions stay
-// open when their holder is at its share. The small ones together take at most the free space
-// divided by smallDivisor. Those that were consumed within activeMillis can fall behind until the
-// holder is half as large again as the free space.
+// open when their holder is at its share. Those that were consumed within activeMillis can fall
+// behind until the holder is half as large again as the free space. The small ones together may
+// take the free space divided by smallDivisor, or half of it if they are consumed. What they take
+// is counted, because a single message or burst can far exceed the size of a small partition.
 const smallDivisor, activeMillis = 8, 60_000
 
 // Share returns the partition's state at the node time now. It does not block.
@@ -203,13 +213,18 @@ func (p *Partition) judgeShare(now int64) ShareState {
 	if size > free/8 || memory > freeMemory/8 || h.step.Load() != 0 {
 		h.noteUse(max(fractionOfShare(size, free), fractionOfShare(memory, freeMemory)), p.set.grown)
 	}
-	small := smallDivisor * h.partitions.Load()
+	s, small := &p.share, smallDivisor*h.partitions.Load()
+	isActive, spared := now < s.active.Load()+activeMillis, h.spared.Load()
 	switch {
-	case memory >= freeMemory && p.share.memory.Load() > freeMemory/max(1, small):
+	case memory >= freeMemory && s.memory.Load() > freeMemory/max(1, small):
 		return ShareReached
-	case size < free || p.share.disk.Load() <= free/max(1, small):
+	case size < free || h.owner != "" && isActive && s.disk.Load() < free/2 && size < free+free/2:
+		if s.isSpared.Load() { // a store for each message would contend between the event loops
+			s.isSpared.Store(false)
+		}
 		return ShareOpen
-	case h.owner != "" && now < p.share.active.Load()+activeMillis && p.share.disk.Load() < free/2 && size < free+free/2:
+	case s.disk.Load() <= free/max(1, small) && (spared < free/smallDivisor || isActive && spared < free/2):
+		s.isSpared.Store(true)
 		return ShareOpen
 	case size >= free+room.Taken:
 		return ShareReached
