@@ -352,9 +352,11 @@ func (m *Machine) createGroup(d *wire.Decoder, mayChangeFilter bool) CommandResu
 		return CommandResult{Err: ErrTooManyGroups}
 	}
 	g.floor = m.Resolve(spec.From)
-	if !g.stream && m.settings.Retention == RetainWork && !m.hasHolder() {
+	isKept := m.keepsUnmatched() && g.hasFilter()
+	if !g.stream && m.settings.Retention == RetainWork && !m.hasHolder() && !isKept {
 		// This is the queue's first consumer group. No group will receive the pending messages
-		// before its start position, so they are lost.
+		// before its start position, so they are lost. If the group has a filter, they may be jobs
+		// of other groups, and stay as unmatched messages.
 		m.losses[LostToSeek] += m.countPending(m.start, g.floor)
 		if m.keepsUnmatched() {
 			m.account(offsetRange{m.start, g.floor})

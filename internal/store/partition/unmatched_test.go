@@ -52,6 +52,15 @@ func TestUnmatchedMessagesWaitForAGroup(t *testing.T) {
 	want(t, "dead letters", len(r.dead), 0)
 }
 
+func TestStartPositionOfAFilteredGroupKeepsTheOtherJobs(t *testing.T) {
+	r := newRig(t, Settings{KeepsUnmatched: 1})
+	r.publish(job("us", "1"), job("us", "2"))
+	r.apply(AppendSetGroup(nil, &GroupSpec{Name: "eu", Filter: "eu", From: StartPosition{Kind: Latest}}))
+	want(t, "eu", r.consume("eu", "eu"), nil)
+	want(t, "losses", r.m.TakeLosses(), Losses{})
+	want(t, "us", r.consume("us", "us"), []string{"1", "2"})
+}
+
 func TestMistypedFilterKeepsTheGroupsBacklog(t *testing.T) {
 	r := newRig(t, Settings{KeepsUnmatched: 1, DeadLetters: true})
 	r.group("g")
