@@ -26,6 +26,7 @@ type Queue struct {
 
 	record        *catalog.QueueRecord // latest catalog record; accessed only by reconcile
 	hasTenantData atomic.Bool
+	disk          atomic.Int64 // the sum of partitionShare.disk
 	settings      atomic.Pointer[catalog.QueueSettings]
 	limits        atomic.Pointer[partition.Settings] // settings of each partition
 	roundRobin    atomic.Uint64                      // counter that spreads messages without a key

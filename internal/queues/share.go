@@ -65,6 +65,7 @@ type holder struct {
 	disk, unmatched, memory atomic.Int64
 	partitions              atomic.Int64
 	spared                  atomic.Int64 // the sum of partitionShare.spared
+	largest                 atomic.Pointer[Queue]
 	step                    atomic.Int32 // quarters of the share in use when it was last checked
 }
 
@@ -135,6 +136,10 @@ func (p *Partition) updateFootprint() {
 	s, h := &p.share, p.queue.holder
 	grown := f.Disk - s.disk.Swap(f.Disk)
 	h.disk.Add(grown)
+	size := p.queue.disk.Add(grown)
+	if largest := h.largest.Load(); largest == nil || largest != p.queue && size > largest.disk.Load() {
+		h.largest.Store(p.queue)
+	}
 	if grown < 0 && s.spared > 0 || s.isSpared.Load() {
 		change := max(grown, -s.spared)
 		s.spared += change
@@ -184,11 +189,11 @@ func (qs *Set) freeIndexMemory() int64 {
 	return max(qs.o.IndexMemory-qs.indexMemory.Load(), qs.o.IndexMemory/16)
 }
 
-// A dead consumer must not stop the healthy ones of the same user, so two kinds of partitions stay
-// open when their holder is at its share. Those that were consumed within activeMillis can fall
-// behind until the holder is half as large again as the free space. The small ones together may
-// take the free space divided by smallDivisor, or half of it if they are consumed. What they take
-// is counted, because a single message or burst can far exceed the size of a small partition.
+// A dead consumer must not stop the others of the same user, so some partitions stay open when
+// their holder is at its share. Those that were consumed within activeMillis, or whose holder one
+// other queue has filled, can grow until the holder is half as large again as the free space. The
+// small ones together may take the free space divided by smallDivisor, or half of it if they are
+// consumed. What they take is counted, because one burst can far exceed a small partition's size.
 const smallDivisor, activeMillis = 8, 60_000
 
 // Share returns the partition's state at the node time now. It does not block.
@@ -218,12 +223,13 @@ func (p *Partition) judgeShare(now int64) ShareState {
 	switch {
 	case memory >= freeMemory && s.memory.Load() > freeMemory/max(1, small):
 		return ShareReached
-	case size < free || h.owner != "" && isActive && s.disk.Load() < free/2 && size < free+free/2:
+	case size < free || h.owner != "" && size < free+free/2 && (isActive && s.disk.Load() < free/2 || h.isFilledByOther(p.queue, free/2)):
 		if s.isSpared.Load() { // a store for each message would contend between the event loops
 			s.isSpared.Store(false)
 		}
 		return ShareOpen
-	case s.disk.Load() <= free/max(1, small) && (spared < free/smallDivisor || isActive && spared < free/2):
+	case s.disk.Load() <= free/max(1, small) && spared < free/smallDivisor,
+		h.owner != "" && isActive && s.disk.Load() <= free/smallDivisor && spared < free/2:
 		s.isSpared.Store(true)
 		return ShareOpen
 	case size >= free+room.Taken:
@@ -232,6 +238,13 @@ func (p *Partition) judgeShare(now int64) ShareState {
 		return ShareShrunk
 	}
 	return ShareClosed
+}
+
+// isFilledByOther reports whether the holder's largest queue is not q, and the others together are
+// smaller than limit.
+func (h *holder) isFilledByOther(q *Queue, limit int64) bool {
+	largest := h.largest.Load()
+	return largest != nil && largest != q && h.disk.Load()-largest.disk.Load() < limit
 }
 
 // noteUse signals grown if the holder has taken another quarter of its share. A size that wavers
@@ -313,6 +326,9 @@ func (q *Queue) DiskShare() int64 {
 	size, free := q.holder.disk.Load(), q.Partitions[0].measureRoom(q.set.clock.Now()).findFree(q.holder)
 	return max(size, (size+free)/2)
 }
+
+// HolderBytes returns the disk space that the queue's holder takes, with its unmatched messages.
+func (q *Queue) HolderBytes() int64 { return q.holder.disk.Load() + q.holder.unmatched.Load() }
 
 // CrowdsShare reports whether the queue has a share, and is near it if the settled messages that a
 // checkpoint retains are counted. Each partition is taken to be as large as this one.

@@ -14,22 +14,22 @@ type Footprint struct {
 // Footprint returns the current footprint. Unlike LiveBytes, it takes into account that the
 // messages of a log entry share its headers.
 func (m *Machine) Footprint() Footprint {
+	var active int64
+	for _, g := range m.groups {
+		if !g.stream && g.done[causeSettled] > 0 {
+			active = max(active, g.active)
+		}
+	}
 	if m.start == m.end {
-		return Footprint{}
+		return Footprint{Active: active}
 	}
 	u := &m.pending.unmatched
 	overhead := storedOverhead * min(m.countLive(), m.applied+1-m.Floor())
 	ofUnmatched := uint64(float64(overhead) * float64(u.count) / float64(max(1, m.countLive())))
-	f := Footprint{
+	return Footprint{
 		Disk: int64(m.PendingBytes() + overhead - ofUnmatched), Unmatched: int64(u.bytes + ofUnmatched),
-		Memory: int64(len(m.index.pages)-m.index.head) * pageSize,
+		Memory: int64(len(m.index.pages)-m.index.head) * pageSize, Active: active,
 	}
-	for _, g := range m.groups {
-		if !g.stream && g.done[causeSettled] > 0 {
-			f.Active = max(f.Active, g.active)
-		}
-	}
-	return f
 }
 
 // Displace makes the batch take the place of the oldest messages of a work queue, so that the
