@@ -72,10 +72,16 @@ func (q *Queue) MayExpire(g *partition.GroupInfo) (at int64, ok bool) {
 // GroupExpiry returns the expiry of the queue's consumer groups that applies now, or 0 for none.
 func (q *Queue) GroupExpiry() time.Duration {
 	expiry := q.Settings().GroupExpiry
-	if expiry == config.Auto && q.Partitions[0].mustGiveWay(q.set.clock.Now()) {
+	if expiry != config.Auto {
+		return expiry
+	}
+	// At its share, a queue rejects the messages of all groups, even if the disk has room.
+	now := q.set.clock.Now()
+	isAtShare := func(p *Partition) bool { return p.Share(now) == ShareReached }
+	if q.Partitions[0].mustGiveWay(now) || slices.ContainsFunc(q.Partitions, isAtShare) {
 		return unattendedPeriod
 	}
-	return config.Or(expiry, 0)
+	return 0
 }
 
 // expiredEverywhere reports whether the named group has expired on every node. It blocks while it
