@@ -276,6 +276,9 @@ func TestManyEmptyBacklogsStayNearTheirShare(t *testing.T) {
 	healthy := join(t, r.node, "healthy", true)
 	healthy.Subscribe("$share/healthy/other", 1)
 	r.relay(healthy, "other", 1)
+	r.waitUntil("the message is settled", func() bool {
+		return r.node.store.Queues.FindBacklog("$share/healthy/other").Partitions[0].LiveBytes() == 0
+	})
 	for i := range backlogs {
 		r.abandon(fmt.Sprint("dead", i), fmt.Sprint("$share/dead/jobs/", i))
 	}
@@ -286,6 +289,67 @@ func TestManyEmptyBacklogsStayNearTheirShare(t *testing.T) {
 	}
 	r.payload = small
 	r.relay(healthy, "other", 100)
+}
+
+func TestDeadGroupLeavesRoomForAnotherOutageOfTheSameUser(t *testing.T) {
+	r := newShareRig(t, nil)
+	for i := range 30 {
+		r.abandon(fmt.Sprint("idle", i), fmt.Sprint("$share/idle/", i))
+	}
+	r.abandon("dead", "$share/dead/jobs")
+	r.abandon("away", "$share/away/other")
+	first := r.fill("jobs")
+	const messages = 20
+	for i := range messages {
+		if !r.publish("other") {
+			t.Fatalf("message %d was rejected", i)
+		}
+	}
+	r.receive("$share/away/other", first, messages)
+}
+
+// A consumer group that nobody uses must not stop the queue's other groups for ever.
+func TestUnattendedGroupGivesWayAtTheShare(t *testing.T) {
+	r := newShareRig(t, nil)
+	look := join(t, r.node, "look", false)
+	look.Subscribe("$queue/jobs", 1)
+	look.Leave()
+	worker := join(t, r.node, "worker", false)
+	worker.Subscribe("$share/workers/$queue/jobs", 1)
+	r.publish("$queue/jobs")
+	q := r.node.store.Queues.Find([]byte("jobs"))
+	if expiry := q.GroupExpiry(); expiry != 0 {
+		t.Fatalf("groups expire after %v although there is room", expiry)
+	}
+	worker.Acknowledge(worker.Message())
+	for i := 0; i < shareDiskSize/shareMessageSize && r.publish("$queue/jobs"); i++ {
+		worker.Acknowledge(worker.Message())
+	}
+	if expiry := q.GroupExpiry(); expiry != config.Week {
+		t.Errorf("at the share, groups expire after %v", expiry)
+	}
+	if a := r.awaitAlarm("queue_full", "jobs"); !strings.Contains(a.Text, "consumer group default") {
+		t.Errorf("the alarm does not name the group: %s", a.Text)
+	}
+}
+
+func TestAlarmPrecedesTheLossOfUnmatchedMessages(t *testing.T) {
+	for name, c := range map[string]struct {
+		maxDepth, messages int
+	}{"share": {0, 330}, "max_depth": {10, 9}} {
+		t.Run(name, func(t *testing.T) {
+			r := newShareRig(t, func(cfg *config.Config) { cfg.Queues.Defaults.MaxDepth = c.maxDepth })
+			join(t, r.node, "worker", false).Subscribe("$share/eu/$queue/jobs/eu/#", 1)
+			for range c.messages {
+				r.publish("$queue/jobs/us")
+			}
+			r.waitUntil("the alarm is raised", func() bool {
+				a, _ := r.findAlarm("queue_full", "jobs")
+				return a.Severity == "critical" && strings.Contains(a.Text, "unmatched")
+			})
+			r.expectNoDrops()
+		})
+	}
 }
 
 func TestDeadGroupsAreNoReceiversForEachOther(t *testing.T) {

@@ -34,6 +34,9 @@ func (a *alarms) checkQueueLimits(p *Sources, now int64) {
 		for _, part := range q.Partitions {
 			w.considerSettings(part.LocalStatus())
 		}
+		if w.unmatched > w.depth {
+			w.considerUnmatched()
+		}
 		if q.IsBacklog() && w.depth > 0 {
 			w.considerExpiry(all.BacklogExpiry(q.Name), all.BacklogLifetime(), "the time that it waits for a subscriber", "it is deleted with its messages")
 		}
@@ -60,7 +63,11 @@ type queueLimits struct {
 	now              int64
 	nearest          holderUse
 	depth, unmatched uint64
+	storedBytes      uint64 // of the pending and the unmatched messages
 	hasConsumers     bool
+	// idleGroup is the consumer group without members that has the longest backlog, idleDepth.
+	idleGroup string
+	idleDepth uint64
 }
 
 func (w *queueLimits) consider(h holderUse) {
@@ -92,11 +99,29 @@ func (w *queueLimits) considerShare(u queues.ShareUse) {
 	w.consider(h)
 }
 
+// considerUnmatched considers the limits at which unmatched messages are dropped.
+func (w *queueLimits) considerUnmatched() {
+	consider := func(used, limit int64, name string) {
+		if limit > 0 {
+			w.consider(holderUse{
+				Used: float64(used) / float64(limit), Limit: name, Consequence: "the oldest unmatched messages are dropped",
+				Advice: `subscribe with a matching filter, or run "millrace queue purge --unmatched"`,
+			})
+		}
+	}
+	s := w.q.Settings()
+	consider(int64(w.depth+w.unmatched), int64(s.MaxDepth), fmt.Sprintf("max_depth (%d)", s.MaxDepth))
+	consider(int64(w.storedBytes), int64(s.MaxBytes), fmt.Sprintf("max_bytes (%s)", s.MaxBytes))
+	share := w.q.DiskShare()
+	consider(w.q.HolderBytes(), share, fmt.Sprintf("its share of the disk (%s)", config.Size(share).Rounded()))
+}
+
 // considerSettings considers the explicit limits of one partition.
 func (w *queueLimits) considerSettings(s queues.PartitionStatus) {
 	settings := w.q.Settings()
 	parts := float64(len(w.q.Partitions))
 	w.depth, w.unmatched = w.depth+s.Depth, w.unmatched+s.Unmatched
+	w.storedBytes += s.PendingBytes + s.UnmatchedBytes
 	// A log is always at its limits, so only the messages that a reader still needs count.
 	depth, bytes, oldest, groups := s.Depth, float64(s.PendingBytes), int64(0), 0
 	if settings.Retention == "log" {
@@ -108,6 +133,9 @@ func (w *queueLimits) considerSettings(s queues.PartitionStatus) {
 		w.hasConsumers = w.hasConsumers || g.Members > g.Suspended
 		if g.Stream && settings.Retention != "log" {
 			continue
+		}
+		if s.Leads && !g.Stream && g.Members == 0 && g.Unsettled > w.idleDepth {
+			w.idleGroup, w.idleDepth = g.Name, g.Unsettled
 		}
 		if depth, groups = max(depth, g.Unsettled), groups+1; g.Unsettled > 0 && (oldest == 0 || g.Oldest < oldest) {
 			oldest = g.Oldest
@@ -166,6 +194,8 @@ func (w *queueLimits) describe() holderUse {
 	h, name := w.nearest, "the queue"
 	h.Code, h.Subject, h.Advice = "queue_full", w.q.Name, "add consumers, or purge the queue"
 	switch {
+	case w.nearest.Advice != "":
+		h.Advice = w.nearest.Advice
 	case w.holdsDeadLetters():
 		name, h.Code, h.Advice = "the dead-letter queue", "dead_letters_full", "redrive or purge the queue"
 	case w.q.IsBacklog() && w.hasConsumers:
@@ -178,6 +208,8 @@ func (w *queueLimits) describe() holderUse {
 		h.Advice = "set max_age or max_bytes, so that the log drops old messages"
 	case !w.hasConsumers && w.q.Partitions[0].Leads():
 		h.Advice = "no consumers are connected"
+	case w.idleGroup != "":
+		h.Advice = fmt.Sprintf(`consumer group %s has no members; connect one, or delete the group with "millrace queue groups --delete"`, w.idleGroup)
 	}
 	h.Holder = cmp.Or(h.Holder, name)
 	return h
