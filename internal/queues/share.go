@@ -104,7 +104,7 @@ type partitionShare struct {
 	disk, unmatched, memory atomic.Int64 // the last partition.Footprint; written under Partition.mu
 	active                  atomic.Int64 // likewise
 	isSpared                atomic.Bool  // the partition is open only because it is small
-	spared                  int64        // the bytes that it took meanwhile; guarded by Partition.mu
+	spared                  int64        // the bytes it took meanwhile; needs Partition.mu
 	place                   atomic.Pointer[catalog.Placement]
 	room                    atomic.Pointer[measuredRoom]
 	// reported is the leader's state, which counts until reportedUntil. It is set only if the local
