@@ -329,8 +329,16 @@ func (b *Broker) Stop(ctx context.Context) error {
 	// Limit the wait for them, because they may be unable to arrive: the receiving member's durable
 	// session may be on this node, and no other node may take over that session until this node has
 	// exited.
-	handover := time.Now().Add(drainTimeout)
-	for (b.connected.Load()+b.forwarder.Proxied() > 0 || (b.Wills.HasUnrouted() || b.peers != nil && b.peers.IsReassigning()) && time.Now().Before(handover)) && err == nil {
+	began, patience := time.Now(), drainTimeout
+	isHandingOver := func() bool {
+		// An arrived status schedules its check, and the check may route another one.
+		isBusy := b.Wills.HasUnrouted() || b.peers != nil && b.peers.IsReassigning()
+		if b.Presence.HasLateChecks() {
+			isBusy, patience = true, lateStatusTimeout
+		}
+		return (isBusy || b.Wills.HasUnrouted()) && time.Since(began) < patience
+	}
+	for (b.connected.Load()+b.forwarder.Proxied() > 0 || isHandingOver()) && err == nil {
 		select {
 		case <-tick.C:
 		case <-ctx.Done():

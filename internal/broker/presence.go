@@ -25,6 +25,10 @@ type PresenceOptions struct {
 // limits. Statuses are never refused, so this bounds their number.
 const excessStatusExpiry = 10 * time.Second
 
+// lateStatusTimeout limits how long a stopping node waits to repair statuses that a queue has
+// stored late. It covers the arrival, the check, and the arrival of the repeated status.
+const lateStatusTimeout = 3 * time.Second
+
 // resendStatuses sends the retained statuses again to the QoS 0 subscriptions of a reattached
 // connection, which cannot notice that it has missed some. The caller must hold c.mu.
 func (c *Client) resendStatuses(b *Broker) {

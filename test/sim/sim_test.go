@@ -254,6 +254,7 @@ func TestRegressionSeeds(t *testing.T) {
 		"an isolated node is rebuilt":                         81470063,
 		"two waits for the ballast stop the simulated clock":  67080035,
 		"a withheld status is routed before it is stored":     67080071,
+		"a node stops before it repairs a late status":        68120074,
 	} {
 		t.Run(name, func(t *testing.T) { checkKnownSeed(t, seed) })
 	}

@@ -29,6 +29,7 @@ type scheduledCheck struct {
 	routed, arrived presence.Order
 	retried         bool  // a queue failed at first, so any later status may have passed it
 	repeats         uint8 // how often to check again
+	isLate          bool  // this is the first check of a retried status
 	// isContested means that a peer has routed an older status after the retained one.
 	isContested bool
 }
@@ -46,9 +47,17 @@ func (c *scheduledCheck) wasPassedBy(newer presence.Order) bool {
 	return newer > c.routed && (c.retried || newer < c.arrived && newer != c.routed.Plus(observedOfflineStep, c.routed.Node()))
 }
 
+// HasLateChecks reports whether a queue may have stored a status of this node after a newer one.
+// Only this node knows that, so it should not stop before it has checked.
+func (t *Tracker) HasLateChecks() bool { return t.lateChecks.Load() > 0 }
+
 // runCheck is the callback of Tracker.checks.
 func (t *Tracker) runCheck(_ int64, c scheduledCheck) {
 	name := []byte(c.topic)
+	if c.isLate {
+		c.isLate = false
+		defer t.lateChecks.Add(-1)
+	}
 	switch {
 	case c.takenOver != nil:
 		t.inNewTurn(name, func(w Worker, shard *clientShard) { t.finishConnection(w, shard, name, c.takenOver) })

@@ -37,6 +37,9 @@ func (t *Tracker) routeStatus(w Worker, o *Routing, order presence.Order) {
 				c.repeats = maxRechecks
 				c.isContested = o.isContested
 			}
+			if c.isLate = retried; retried {
+				t.lateChecks.Add(1)
+			}
 			t.checks.At(now+checkDelay, c)
 		}
 	}

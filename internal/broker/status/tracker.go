@@ -33,6 +33,7 @@ type Tracker struct {
 	nodes  atomic.Pointer[liveNodes]
 	// nodesChanged wakes sweepFailures.
 	nodesChanged chan struct{}
+	lateChecks   atomic.Int64 // the number of scheduled checks with isLate
 
 	mu     sync.Mutex
 	failed []uint8 // nodes that have failed since the last sweep began
