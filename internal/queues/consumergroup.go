@@ -202,16 +202,24 @@ func (q *Queue) Seek(name string, to partition.StartPosition, done func(error)) 
 }
 
 func (q *Queue) seek(name string, to partition.StartPosition, tries int, done func(error)) {
-	proposeToAll(q.Partitions, partition.AppendSeek(nil, name, to), func(err error) {
-		if errors.Is(err, replog.ErrUnknown) && tries > 1 {
+	a := &allPartitionsProposal{}
+	a.done = func(err error) {
+		// A group that is being created exists only in some partitions. The seek has moved it
+		// there, so it must not report that there is no such group.
+		isPartial := errors.Is(err, partition.ErrNoGroup) && a.hasSucceeded.Load()
+		if (isPartial || errors.Is(err, replog.ErrUnknown)) && tries > 1 {
 			q.seek(name, to, tries-1, done)
 			return
 		}
 		for _, p := range q.Partitions {
 			p.Wake()
 		}
+		if isPartial {
+			err = replog.ErrUnknown
+		}
 		done(err)
-	})
+	}
+	a.start(q.Partitions, partition.AppendSeek(nil, name, to))
 }
 
 // DeleteGroup deletes a consumer group from every partition. It fails with partition.ErrNoGroup if
@@ -318,10 +326,15 @@ type allPartitionsProposal struct {
 	done func(error)
 	mu   sync.Mutex
 	err  error // first error; guarded by mu
+
+	hasSucceeded atomic.Bool // in at least one partition
 }
 
 func proposeToAll(parts []*Partition, command []byte, done func(error)) {
-	a := &allPartitionsProposal{done: done}
+	(&allPartitionsProposal{done: done}).start(parts, command)
+}
+
+func (a *allPartitionsProposal) start(parts []*Partition, command []byte) {
 	a.left.Store(int32(len(parts)))
 	for _, p := range parts {
 		a.propose(p, command)
@@ -352,6 +365,8 @@ func (a *allPartitionsProposal) complete(err error) {
 			a.err = err
 		}
 		a.mu.Unlock()
+	} else {
+		a.hasSucceeded.Store(true)
 	}
 	if a.left.Add(-1) == 0 {
 		a.done(a.err)

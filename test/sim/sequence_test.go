@@ -725,3 +725,9 @@ func TestDeletedBacklogReleasesItsPublishers(t *testing.T) {
 	t.Parallel()
 	checkCase(t, simbuild.Case{Seed: 202000506})
 }
+
+// A seek that has moved a new group in one partition does not report that the group is missing.
+func TestSeekDuringTheCreationOfItsGroup(t *testing.T) {
+	t.Parallel()
+	checkCase(t, simbuild.Case{Seed: 271081718})
+}
