@@ -308,7 +308,7 @@ func TestDeadGroupLeavesRoomForAnotherOutageOfTheSameUser(t *testing.T) {
 	r.receive("$share/away/other", first, messages)
 }
 
-// A consumer group that nobody uses must not stop the queue's other groups for ever.
+// An unused consumer group must not block the queue's other groups indefinitely.
 func TestUnattendedGroupGivesWayAtTheShare(t *testing.T) {
 	r := newShareRig(t, nil)
 	look := join(t, r.node, "look", false)

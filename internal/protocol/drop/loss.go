@@ -7,7 +7,7 @@ import (
 	"sync"
 )
 
-// A Loss is a drop of acknowledged messages that nobody has asked for.
+// A Loss is an unrequested drop of acknowledged messages.
 type Loss struct {
 	// Holder is the name of a queue or backlog, or Sessions.
 	Holder string
