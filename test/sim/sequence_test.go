@@ -731,3 +731,9 @@ func TestSeekDuringTheCreationOfItsGroup(t *testing.T) {
 	t.Parallel()
 	checkCase(t, simbuild.Case{Seed: 271081718})
 }
+
+// A node joins, and a replica of a new queue moves to it before its first node has created it.
+func TestQueueIsCreatedWhileANodeIsReplaced(t *testing.T) {
+	t.Parallel()
+	checkCase(t, simbuild.Case{Seed: 271081689})
+}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"maps"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
@@ -14,12 +15,15 @@ import (
 // NewClusterLogs returns the ReplicatedLogs of a cluster node. The logs are replicated across nodes
 // and can be used from any node. The Controller moves their replicas to match the catalog.
 func NewClusterLogs(h *replog.Host, x *Peers) ReplicatedLogs {
-	return &clusterLogs{standaloneLogs{h, x.node}, x}
+	return &clusterLogs{standaloneLogs: standaloneLogs{h, x.node}, peers: x}
 }
 
 type clusterLogs struct {
 	standaloneLogs
 	peers *Peers
+	// hasBegun is set once the logs that existed at the start are open. This node has never had a
+	// replica of a log that is opened later.
+	hasBegun atomic.Bool
 }
 
 // Open implements ReplicatedLogs.
@@ -28,12 +32,22 @@ func (c *clusterLogs) Open(group uint64, m replog.StateMachine, r ReplicationSet
 	c.peers.mu.Lock()
 	c.peers.mu.logs[group] = l
 	c.peers.mu.Unlock()
+	// A replica of a new log can be moved before its node learns of the log. The node must still
+	// create it, because the move needs a majority of the initial replicas.
+	if c.hasBegun.Load() && at.CurrentReplicas != nil && slices.Contains(at.CreatedOn, c.peers.node) {
+		if err := l.Set(r, &catalog.Placement{CreatedOn: at.CreatedOn}); err != nil {
+			return l, err
+		}
+	}
 	return l, l.Set(r, at)
 }
 
 // Begin implements ReplicatedLogs.
 func (c *clusterLogs) Begin(groups ...uint64) error {
 	err := c.host.Begin(groups...)
+	if len(groups) == 0 {
+		c.hasBegun.Store(true)
+	}
 	for _, l := range c.peers.allLogs() {
 		l.mu.Lock()
 		if l.local == nil && l.leader == 0 {
