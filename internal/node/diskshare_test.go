@@ -18,6 +18,8 @@ import (
 	"github.com/millrace-mq/millrace/internal/node/storage"
 	"github.com/millrace-mq/millrace/internal/platform/clock"
 	"github.com/millrace-mq/millrace/internal/protocol/drop"
+	"github.com/millrace-mq/millrace/internal/queues"
+	"github.com/millrace-mq/millrace/internal/store/partition"
 	"github.com/millrace-mq/millrace/test/faultydisk"
 	"github.com/millrace-mq/millrace/test/tier"
 	"github.com/millrace-mq/millrace/test/wire"
@@ -318,18 +320,49 @@ func TestUnattendedGroupGivesWayAtTheShare(t *testing.T) {
 	worker.Subscribe("$share/workers/$queue/jobs", 1)
 	r.publish("$queue/jobs")
 	q := r.node.store.Queues.Find([]byte("jobs"))
-	if expiry := q.GroupExpiry(); expiry != 0 {
+	if expiry := q.GroupExpiry(&partition.GroupInfo{}); expiry != 0 {
 		t.Fatalf("groups expire after %v although there is room", expiry)
 	}
 	worker.Acknowledge(worker.Message())
 	for i := 0; i < shareDiskSize/shareMessageSize && r.publish("$queue/jobs"); i++ {
 		worker.Acknowledge(worker.Message())
 	}
-	if expiry := q.GroupExpiry(); expiry != config.Week {
+	if expiry := q.GroupExpiry(&partition.GroupInfo{}); expiry != config.Week {
 		t.Errorf("at the share, groups expire after %v", expiry)
 	}
 	if a := r.awaitAlarm("queue_full", "jobs"); !strings.Contains(a.Text, "consumer group default") {
 		t.Errorf("the alarm does not name the group: %s", a.Text)
+	}
+}
+
+// A look with QoS 0 creates a consumer group, which must never stop the queue's workers.
+func TestGroupOfQoS0ConsumersGivesWayBeforeTheShare(t *testing.T) {
+	for name, isUpgraded := range map[string]bool{"only QoS 0": false, "then QoS 1": true} {
+		t.Run(name, func(t *testing.T) {
+			r := newShareRig(t, nil)
+			worker := join(t, r.node, "worker", false)
+			worker.Subscribe("$share/workers/$queue/jobs", 1)
+			look := join(t, r.node, "look", false)
+			look.Subscribe("$queue/jobs", 0)
+			if isUpgraded {
+				look.Subscribe("$queue/jobs", 1)
+			}
+			look.Leave()
+			q := r.node.store.Queues.Find([]byte("jobs"))
+			for u, _ := q.ShareUse(); u.Used < 0.96; u, _ = q.ShareUse() {
+				r.relay(worker, "$queue/jobs", 1)
+			}
+			groups := q.Partitions[0].Status().Groups
+			i := slices.IndexFunc(groups, func(g queues.GroupStatus) bool { return g.Name == "default" })
+			if expiry := q.GroupExpiry(&groups[i].GroupInfo); isUpgraded != (expiry == 0) {
+				t.Fatalf("the group expires after %v", expiry)
+			}
+			if !isUpgraded {
+				r.suspend(20 * time.Second)
+				r.waitUntil("the group is deleted", func() bool { return !q.HasGroup("default") })
+				r.relay(worker, "$queue/jobs", 100)
+			}
+		})
 	}
 }
 

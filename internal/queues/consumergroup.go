@@ -15,6 +15,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/cluster/replicas"
 	"github.com/millrace-mq/millrace/internal/cluster/replog"
 	"github.com/millrace-mq/millrace/internal/platform/clock"
+	"github.com/millrace-mq/millrace/internal/store/feature"
 	"github.com/millrace-mq/millrace/internal/store/partition"
 )
 
@@ -37,6 +38,7 @@ import (
 // could otherwise miss messages. The error is replog.ErrNotLeader if a partition still has no
 // leader after five seconds.
 func (q *Queue) EnsureGroup(g *partition.GroupSpec, done func(error)) {
+	g.IsCasual = g.IsCasual && q.set.o.Replicas.Allows(feature.Keep)
 	if missing, _ := q.partitionsWithoutGroup(g); !g.Stream && slices.ContainsFunc(missing, (*Partition).LacksLeader) {
 		go q.ensureGroupWithoutLeaders(g, missing, done) // returns within creationTimeout
 		return
@@ -81,7 +83,7 @@ func (q *Queue) findGroupOnLeaders(g *partition.GroupSpec) (found bool, err erro
 		}
 		groups := p.Status().Groups
 		i := slices.IndexFunc(groups, func(s GroupStatus) bool { return s.Name == g.Name })
-		found = i >= 0
+		found = i >= 0 && isDurableEnough(&groups[i].GroupInfo, g)
 		if !found {
 			return false, nil
 		}
@@ -95,6 +97,11 @@ func (q *Queue) findGroupOnLeaders(g *partition.GroupSpec) (found bool, err erro
 // hasFilter reports whether an existing group has the given filter.
 func hasFilter(info *partition.GroupInfo, filter string) bool {
 	return info.Filter == cmp.Or(filter, "#")
+}
+
+// isDurableEnough reports whether an existing group keeps messages for as long as g asks.
+func isDurableEnough(info *partition.GroupInfo, g *partition.GroupSpec) bool {
+	return g.IsCasual || !info.IsCasual
 }
 
 // maxAttempts is the maximum number of times that an idempotent command is proposed. The command is
@@ -156,7 +163,7 @@ func (q *Queue) partitionsWithoutGroup(g *partition.GroupSpec) (missing []*Parti
 		p.mu.Lock()
 		info, ok := p.mu.machine.Group(g.Name)
 		p.mu.Unlock()
-		if !ok {
+		if !ok || !isDurableEnough(&info, g) {
 			missing = append(missing, p)
 		}
 		differs = differs || ok && !hasFilter(&info, g.Filter)

@@ -15,6 +15,7 @@ import (
 // deleted:
 //
 //   - after the queue's group_expiry or, if that is auto, when space is short (see giveway.go);
+//   - shortly before the queue reaches its share, if only QoS 0 consumers have joined it;
 //   - immediately, if it has never settled a message, and it either keeps the queue full with its
 //     backlog or prevents the creation of another group. Such a group usually comes from a mistyped
 //     name or from a client that subscribed only briefly.
@@ -54,7 +55,7 @@ func (q *Queue) localExpiryInfo(group string) groupExpiryInfo {
 // expires returns the time at which consumer group g expires. It considers only the subscribers on
 // the node that f describes. ok is false if the group does not expire.
 func (q *Queue) expires(g *partition.GroupInfo, f groupExpiryInfo) (at int64, ok bool) {
-	expiry := q.GroupExpiry().Milliseconds()
+	expiry := q.GroupExpiry(g).Milliseconds()
 	switch {
 	case expiry == 0 || g.Stream || f.Now || q.IsDeleted():
 		return 0, false
@@ -69,11 +70,21 @@ func (q *Queue) MayExpire(g *partition.GroupInfo) (at int64, ok bool) {
 	return q.expires(g, q.localExpiryInfo(g.Name))
 }
 
-// GroupExpiry returns the expiry of the queue's consumer groups that applies now, or 0 for none.
-func (q *Queue) GroupExpiry() time.Duration {
+// A group that only QoS 0 consumers have joined is usually left over from a look at the queue. It
+// expires after casualExpiry once the queue has used the fraction casualShare of its share, which
+// is after the alarm and before the first rejection.
+const casualExpiry, casualShare = 10 * time.Second, 0.9
+
+// GroupExpiry returns the expiry of consumer group g that applies now, or 0 for none.
+func (q *Queue) GroupExpiry(g *partition.GroupInfo) time.Duration {
 	expiry := q.Settings().GroupExpiry
 	if expiry != config.Auto {
 		return expiry
+	}
+	if g.IsCasual {
+		if u, _ := q.ShareUse(); u.Used >= casualShare && q.hasOtherGroup(g.Name) {
+			return casualExpiry
+		}
 	}
 	// At its share, a queue rejects the messages of all groups, even if the disk has room.
 	now := q.set.clock.Now()
@@ -84,11 +95,16 @@ func (q *Queue) GroupExpiry() time.Duration {
 	return 0
 }
 
+// hasOtherGroup reports whether the queue has a consumer group other than the named one.
+func (q *Queue) hasOtherGroup(name string) bool {
+	return slices.ContainsFunc(q.Partitions[0].groups(), func(g partition.GroupInfo) bool { return !g.Stream && g.Name != name })
+}
+
 // expiredEverywhere reports whether the named group has expired on every node. It blocks while it
 // queries the other nodes.
 func (q *Queue) expiredEverywhere(name string, now int64) bool {
 	first := q.Partitions[0]
-	var all partition.GroupInfo
+	all := partition.GroupInfo{IsCasual: true}
 	for _, p := range q.Partitions {
 		s := p.Status()
 		if !s.Leads && s.Leader == 0 {
@@ -96,7 +112,7 @@ func (q *Queue) expiredEverywhere(name string, now int64) bool {
 		}
 		for _, g := range s.Groups {
 			if g.Name == name {
-				all.Name, all.Active = name, max(all.Active, g.Active)
+				all.Name, all.Active, all.IsCasual = name, max(all.Active, g.Active), all.IsCasual && g.IsCasual
 			}
 		}
 	}
@@ -124,7 +140,7 @@ func (qs *Set) expireGroups() {
 		}
 		soon(qs.Policy().Defaults.GroupExpiry) // covers queues that are created during the pause
 		for _, q := range qs.Queues() {
-			if expiry := q.GroupExpiry(); expiry > 0 {
+			if expiry := q.GroupExpiry(&partition.GroupInfo{IsCasual: true}); expiry > 0 {
 				soon(expiry)
 				q.expireGroups(qs.clock.Now())
 			}
@@ -170,7 +186,7 @@ func (q *Queue) deleteUnusedGroup(name, why string) {
 		return
 	}
 	left := q.groupTotals(name).Unsettled
-	isLast := !slices.ContainsFunc(q.Partitions[0].groups(), func(g partition.GroupInfo) bool { return !g.Stream && g.Name != name })
+	isLast := !q.hasOtherGroup(name)
 	log := q.set.log
 	q.DeleteGroup(name, func(err error) {
 		q.set.subscribers.finishDelete(q.Name, name)
@@ -197,6 +213,7 @@ func (q *Queue) groupTotals(name string) (sum partition.GroupInfo) {
 		g, _ := p.mu.machine.Group(name)
 		p.mu.Unlock()
 		sum.Active = max(sum.Active, g.Active)
+		sum.IsCasual = sum.IsCasual || g.IsCasual
 		sum.Unsettled += g.Unsettled
 		sum.Settled += g.Settled + g.Expired + g.DeadLetters
 	}
@@ -209,9 +226,9 @@ func (p *Partition) groups() []partition.GroupInfo {
 	return p.mu.machine.Groups(nil)
 }
 
-// idleGroups returns the consumer groups that have no subscribers and have never settled a message.
-// The second result reports whether any other consumer groups exist. In a cluster, no group counts
-// as idle.
+// idleGroups returns the consumer groups that have no subscribers, and have never settled a message
+// or had only QoS 0 consumers. The second result reports whether any other consumer groups exist.
+// In a cluster, no group counts as idle.
 func (p *Partition) idleGroups() (names []string, others bool) {
 	if p.set.IsClustered() {
 		return nil, true
@@ -219,7 +236,7 @@ func (p *Partition) idleGroups() (names []string, others bool) {
 	for _, g := range p.groups() {
 		switch {
 		case g.Stream:
-		case p.set.subscribers.get(p.queue.Name, g.Name).n == 0 && p.queue.groupTotals(g.Name).Settled == 0:
+		case p.set.subscribers.get(p.queue.Name, g.Name).n == 0 && (g.IsCasual || p.queue.groupTotals(g.Name).Settled == 0):
 			names = append(names, g.Name)
 		default:
 			others = true

@@ -157,7 +157,7 @@ func (q *Queues) join(cs *consumer) {
 		q.b.Post(c, &rejoiningConsumer{all: q, cs: cs, q: to})
 		return
 	}
-	g := partition.GroupSpec{Name: cs.member.Group, Filter: cs.levels, Stream: cs.stream}
+	g := partition.GroupSpec{Name: cs.member.Group, Filter: cs.levels, Stream: cs.stream, IsCasual: cs.member.Since() != 0}
 	to.EnsureGroup(&g, func(err error) { q.b.Post(c, &rejoiningConsumer{all: q, cs: cs, q: to, err: err}) })
 }
 

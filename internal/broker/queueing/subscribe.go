@@ -130,6 +130,7 @@ func (w *worker) validateSubscription(connection *broker.Connection, j *pendingQ
 	}
 	g := &j.group
 	g.Name, g.Filter, g.Stream = cmp.Or(g.Name, j.f.group), j.f.levels, j.f.stream
+	g.IsCasual = j.sub.QoS == 0 && !g.Stream
 	if err := j.readProperties(w.all.set, props); err != nil {
 		return err
 	}

@@ -160,7 +160,7 @@ func (w *queueLimits) considerSettings(s queues.PartitionStatus) {
 	// The messages of the last group stay for the next one.
 	for _, g := range s.Groups {
 		if at, ok := w.q.MayExpire(&g.GroupInfo); ok && groups > 1 && s.Leads && g.Members == 0 && g.Unsettled > 0 {
-			w.considerExpiry(at, w.q.GroupExpiry(), "group_expiry", "consumer group "+g.Name+" is deleted with its backlog, unless it has a subscriber")
+			w.considerExpiry(at, w.q.GroupExpiry(&g.GroupInfo), "group_expiry", "consumer group "+g.Name+" is deleted with its backlog, unless it has a subscriber")
 		}
 	}
 }

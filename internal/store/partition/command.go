@@ -87,6 +87,26 @@ type GroupSpec struct {
 	// messages from being dropped, and its leases do not expire. Only the messages that were in
 	// flight when the reader left are redelivered.
 	Stream bool
+	// IsCasual says that the subscriber uses QoS 0. A consumer group is casual until a command
+	// without this field names it. The field needs feature.Keep.
+	IsCasual bool
+}
+
+// The kinds of groups, as commands and snapshots encode them.
+const (
+	ordinaryGroup byte = iota
+	streamGroup
+	casualGroup
+)
+
+func kindOfGroup(isStream, isCasual bool) byte {
+	switch {
+	case isStream:
+		return streamGroup
+	case isCasual:
+		return casualGroup
+	}
+	return ordinaryGroup
 }
 
 // Maximum lengths of a group's name and filter, in bytes.
@@ -122,18 +142,14 @@ func ParseSetGroup(command []byte) (g GroupSpec, ok bool) {
 
 // decode reads the rest of d, and reports whether it is a valid group.
 func (g *GroupSpec) decode(d *wire.Decoder) bool {
-	stream := d.Byte()
-	g.Stream, g.Name, g.Filter = stream == 1, d.Text(), d.Text()
+	kind := d.Byte()
+	g.Stream, g.IsCasual, g.Name, g.Filter = kind == streamGroup, kind == casualGroup, d.Text(), d.Text()
 	g.From.decode(d)
-	return d.Done() && stream <= 1 && g.Name != "" && len(g.Name) <= maxGroupName && validFilter([]byte(g.Filter))
+	return d.Done() && kind <= casualGroup && g.Name != "" && len(g.Name) <= maxGroupName && validFilter([]byte(g.Filter))
 }
 
 func (g *GroupSpec) append(dst []byte) []byte {
-	if g.Stream {
-		dst = append(dst, 1)
-	} else {
-		dst = append(dst, 0)
-	}
+	dst = append(dst, kindOfGroup(g.Stream, g.IsCasual))
 	return g.From.append(wire.AppendBytes(wire.AppendBytes(dst, g.Name), g.Filter))
 }
 

@@ -16,6 +16,7 @@ type consumerGroup struct {
 	// nil, and has no effect without filterSince.
 	reopened *settledOffsets
 	stream   bool
+	isCasual bool
 	settledOffsets
 	failures failures // of unsettled messages
 	// returned holds the unsettled messages that claimants have given back. Their offsets are below
@@ -52,6 +53,8 @@ type GroupInfo struct {
 	Checkpoint                    Checkpoint
 	// AcknowledgedEnd is one more than the highest offset that Checkpoint has retained, or 0.
 	AcknowledgedEnd uint64
+	// IsCasual says that only QoS 0 consumers have joined the group.
+	IsCasual bool
 }
 
 func (g *consumerGroup) info(end uint64) GroupInfo {
@@ -60,8 +63,8 @@ func (g *consumerGroup) info(end uint64) GroupInfo {
 		acknowledgedEnd = g.acknowledged[n-1].hi
 	}
 	return GroupInfo{
-		AcknowledgedEnd: acknowledgedEnd,
-		ID:              g.id, Name: g.name, Filter: string(g.filter), Stream: g.stream, Floor: g.floor, Unsettled: g.unsettled(end), Active: g.active,
+		AcknowledgedEnd: acknowledgedEnd, IsCasual: g.isCasual,
+		ID: g.id, Name: g.name, Filter: string(g.filter), Stream: g.stream, Floor: g.floor, Unsettled: g.unsettled(end), Active: g.active,
 		Settled: g.done[causeSettled], Expired: g.done[causeExpired], DeadLetters: g.done[causeDeadLetter], Checkpoint: g.checkpoint,
 	}
 }

@@ -337,7 +337,7 @@ func (m *Machine) createGroup(d *wire.Decoder, mayChangeFilter bool) CommandResu
 	if !spec.decode(d) {
 		return CommandResult{Err: ErrMalformed}
 	}
-	g := &consumerGroup{name: spec.Name, filter: normalFilter([]byte(spec.Filter)), stream: spec.Stream}
+	g := &consumerGroup{name: spec.Name, filter: normalFilter([]byte(spec.Filter)), stream: spec.Stream, isCasual: spec.IsCasual}
 	if old := m.names[g.name]; old != nil {
 		differs := !bytes.Equal(old.filter, g.filter)
 		if old.stream != g.stream || differs && (g.stream || !mayChangeFilter) {
@@ -346,6 +346,7 @@ func (m *Machine) createGroup(d *wire.Decoder, mayChangeFilter bool) CommandResu
 		if differs {
 			m.changeFilter(old, g.filter)
 		}
+		old.isCasual = old.isCasual && g.isCasual
 		return CommandResult{Value: old.id}
 	}
 	if len(m.groups) >= m.settings.maxGroups() {

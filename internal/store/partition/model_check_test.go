@@ -78,7 +78,7 @@ func (s *simulation) compare() {
 	s.agree("floor", s.m.Floor(), s.n.floorIndex())
 	var want []GroupInfo
 	for _, g := range s.n.groups {
-		want = append(want, GroupInfo{g.id, g.name, g.filter, g.stream, g.floor(s.n), g.unsettled(s.n), g.active, g.done[0], g.done[1], g.done[2], Checkpoint{}, 0})
+		want = append(want, GroupInfo{g.id, g.name, g.filter, g.stream, g.floor(s.n), g.unsettled(s.n), g.active, g.done[0], g.done[1], g.done[2], Checkpoint{}, 0, false})
 		own := s.m.byID(g.id)
 		for o := s.n.start; o < end; o++ {
 			s.agree("settled", own.contains(o), g.settled[o])

@@ -191,7 +191,7 @@ func applyRandomCommand(r *rig, random *rand.Rand, exact bool, sizes map[uint64]
 	case n < 30:
 		r.settleRange(group, causeSettled, offset, offset+1+random.Uint64N(12))
 	case n < 33:
-		r.apply(AppendCreateGroup(nil, &GroupSpec{Name: group, Filter: []string{"", "x"}[random.IntN(2)], From: from, Stream: random.IntN(5) == 0}))
+		r.apply(AppendCreateGroup(nil, &GroupSpec{Name: group, Filter: []string{"", "x"}[random.IntN(2)], From: from, Stream: random.IntN(5) == 0, IsCasual: from.Kind == Latest}))
 	case n == 33:
 		r.apply(AppendDeleteGroup(nil, group))
 	case n == 34:

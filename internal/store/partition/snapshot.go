@@ -200,11 +200,7 @@ func (m *Machine) appendRuns(dst []byte) []byte {
 }
 
 func (g *consumerGroup) append(dst []byte, end uint64) []byte {
-	stream := byte(0)
-	if g.stream {
-		stream = 1
-	}
-	dst = append(binary.AppendUvarint(dst, g.id), stream)
+	dst = append(binary.AppendUvarint(dst, g.id), kindOfGroup(g.stream, g.isCasual))
 	dst = wire.AppendBytes(wire.AppendBytes(dst, g.name), string(g.filter))
 	dst = binary.AppendUvarint(dst, g.floor)
 	for _, n := range g.done {
@@ -418,13 +414,13 @@ func (r *offsetRun) readNext(b []byte) int {
 
 func (g *consumerGroup) decode(d *wire.Decoder, m *Machine) {
 	g.id = d.Uvarint()
-	stream := d.Byte()
-	g.stream = stream == 1
+	kind := d.Byte()
+	g.stream, g.isCasual = kind == streamGroup, kind == casualGroup
 	g.name, g.filter, g.floor = d.Text(), []byte(d.Text()), d.Uvarint()
 	for i := range g.done {
 		g.done[i] = d.Uvarint()
 	}
-	if d.Bad || g.id == 0 || g.id >= m.nextID || stream > 1 || g.name == "" || len(g.name) > maxGroupName ||
+	if d.Bad || g.id == 0 || g.id >= m.nextID || kind > casualGroup || g.name == "" || len(g.name) > maxGroupName ||
 		!validFilter(g.filter) || len(g.filter) == 0 || g.floor < m.start || g.floor > m.end {
 		d.Fail()
 		return

@@ -29,7 +29,7 @@ func usesUnknownEncoding(command []byte) bool {
 			skipUvarints(&d, 2*d.Count(2))
 		}
 	case kindCreateGroup, kindSetGroup:
-		unknown = d.Byte() > 1
+		unknown = d.Byte() > casualGroup
 		d.Bytes() // name
 		d.Bytes() // filter
 		unknown = hasUnknownStart(&d) || unknown

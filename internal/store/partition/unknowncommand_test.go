@@ -11,7 +11,7 @@ func TestExtendedCommandsAreUnknown(t *testing.T) {
 		"batch reserved byte": append([]byte{commandVersion, kindAppend, 0, 2}, make([]byte, 32)...),
 		"settle cause":        {commandVersion, kindSettle, 0, 1, 1, byte(causes), 1, 0, 1},
 		"settle field":        {commandVersion, kindSettle, 0, 1, 1, 0, 1, 0, 1, 7},
-		"group type":          {commandVersion, kindCreateGroup, 2, 1, 'g', 0, 0, 0},
+		"group type":          {commandVersion, kindCreateGroup, casualGroup + 1, 1, 'g', 0, 0, 0},
 		"group start":         AppendCreateGroup(nil, &GroupSpec{Name: "g", From: StartPosition{Kind: AtTime + 1}}),
 		"group field":         append(AppendCreateGroup(nil, &GroupSpec{Name: "g"}), 7),
 		"delete field":        append(AppendDeleteGroup(nil, "g"), 7),
