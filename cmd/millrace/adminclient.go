@@ -22,6 +22,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/platform/textfile"
 )
 
 // adminFlags holds the flags that select a node's admin API and authenticate to it.
@@ -94,12 +95,9 @@ func (a *adminFlags) request(ctx context.Context, method, path string, body io.R
 	}
 	token := cmp.Or(os.Getenv("MILLRACE_ADMIN_TOKEN"), a.token)
 	if a.tokenFile != "" {
-		text, err := os.ReadFile(a.tokenFile)
-		if err != nil {
+		if token, err = textfile.ReadFirstLine(a.tokenFile); err != nil {
 			return nil, err
 		}
-		token, _, _ = strings.Cut(string(text), "\n")
-		token = strings.TrimSuffix(token, "\r")
 	}
 	path, query, _ := strings.Cut(path, "?")
 	u := base.JoinPath(path)

@@ -5,11 +5,11 @@ import (
 	"fmt"
 	"io/fs"
 	"maps"
-	"os"
 	"slices"
 
 	"github.com/spf13/cobra"
 
+	"github.com/millrace-mq/millrace/internal/platform/textfile"
 	"github.com/millrace-mq/millrace/internal/access"
 	"github.com/millrace-mq/millrace/internal/access/users"
 	"github.com/millrace-mq/millrace/internal/config/emqx"
@@ -40,7 +40,7 @@ conversion. The result for EMQX or mosquitto-go-auth is a draft that you must re
 			if !slices.Contains([]string{"", emqx.Legacy, emqx.Hardened}, deployment.SecurityProfile) {
 				return fmt.Errorf("invalid --security-profile %s: must be legacy or hardened", deployment.SecurityProfile)
 			}
-			text, err := os.ReadFile(files[0])
+			text, err := textfile.Read(files[0])
 			if err != nil {
 				return err
 			}
@@ -87,7 +87,7 @@ func checkMosquittoFiles(r *imported.Result) error {
 		if file == "" {
 			return nil, false
 		}
-		text, err := os.ReadFile(file)
+		text, err := textfile.Read(file)
 		if e, failed := errors.AsType[*fs.PathError](err); failed {
 			r.Note(file, setting, "the file could not be read (%v), so it was not checked. The node will not start unless it can read this file", e.Err)
 		}

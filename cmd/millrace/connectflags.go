@@ -19,6 +19,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/millrace-mq/millrace/internal/cli/pubsub"
+	"github.com/millrace-mq/millrace/internal/platform/textfile"
 	"github.com/millrace-mq/millrace/internal/queues"
 	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
@@ -262,12 +263,10 @@ func (cf *connectFlags) setPassword(c *client.Options) error {
 		password = os.Getenv("MILLRACE_PASSWORD")
 	}
 	if cf.passwordFile != "" {
-		text, err := os.ReadFile(cf.passwordFile)
-		if err != nil {
+		var err error
+		if password, err = textfile.ReadFirstLine(cf.passwordFile); err != nil {
 			return err
 		}
-		password, _, _ = strings.Cut(string(text), "\n")
-		password = strings.TrimSuffix(password, "\r")
 	}
 	if password == "" && cf.username != "" {
 		a, err := openPasswordPrompt(os.Stdin, os.Stderr)
@@ -296,7 +295,7 @@ func (cf *connectFlags) setPassword(c *client.Options) error {
 // loadCertPool reads PEM CA certificates from file. pathSource is used in error messages to say
 // where the path came from, such as the name of a flag.
 func loadCertPool(pathSource, file string) (*x509.CertPool, error) {
-	text, err := os.ReadFile(file)
+	text, err := textfile.Read(file)
 	if err != nil {
 		return nil, err
 	}
@@ -319,7 +318,7 @@ func (cf *connectFlags) tlsConfig() (*tls.Config, error) {
 		return nil, errors.New("--cert and --key must be used together")
 	}
 	if cf.cert != "" {
-		pair, err := tls.LoadX509KeyPair(cf.cert, cf.key)
+		pair, err := textfile.ReadKeyPair(cf.cert, cf.key)
 		if err != nil {
 			return nil, fmt.Errorf("cannot load --cert %s with --key %s: %w; pass a PEM certificate and its matching private key", cf.cert, cf.key, err)
 		}

@@ -21,6 +21,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/access/users"
 	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/platform/textfile"
 )
 
 // userOptions holds the flags and state shared by the `millrace user` subcommands.
@@ -237,7 +238,7 @@ const maxPassword = 65535
 func (u *userOptions) readPassword(name string) ([]byte, error) {
 	in := u.c.InOrStdin()
 	if u.fromStdin {
-		line, err := bufio.NewReader(io.LimitReader(in, maxPassword+2)).ReadString('\n')
+		line, err := bufio.NewReader(io.LimitReader(textfile.NewReader(in), maxPassword+2)).ReadString('\n')
 		if err != nil && err != io.EOF {
 			return nil, err
 		}

@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/millrace-mq/millrace/internal/access/users"
+	"github.com/millrace-mq/millrace/internal/platform/textfile"
 	"github.com/millrace-mq/millrace/internal/store/datadir"
 )
 
@@ -20,7 +21,7 @@ func (u *userOptions) warnAboutMosquitto(hashesAreReadable bool) {
 		return
 	}
 	defer f.Close()
-	start, _ := io.ReadAll(io.LimitReader(f, users.LargeFileSize)) // the edit reports errors
+	start, _ := io.ReadAll(io.LimitReader(textfile.NewReader(f), users.LargeFileSize)) // the edit reports errors
 	text := string(start)
 	// Only Mosquitto writes $7$. Version 1.6 writes $6$, but so does --generate.
 	isMosquittos := strings.Contains(text, ":$7$") || strings.Contains(text, ":$6$") && filepath.Base(u.path) != datadir.Users

@@ -10,9 +10,10 @@ import (
 	"fmt"
 	"log/slog"
 	"math/big"
-	"os"
 	"slices"
 	"time"
+
+	"github.com/millrace-mq/millrace/internal/platform/textfile"
 )
 
 // revocationList is the set of revoked certificates.
@@ -67,7 +68,7 @@ func readRevoked(file string, caFiles []string, log *slog.Logger) (revocationLis
 	if file == "" {
 		return nil, nil
 	}
-	text, err := os.ReadFile(file)
+	text, err := textfile.Read(file)
 	if err != nil {
 		return nil, fmt.Errorf("access.crl: %w", err)
 	}
@@ -140,7 +141,7 @@ func decodeBlocks(text []byte, kind string) (all [][]byte) {
 // cannot read, because the listeners that use those files report the error.
 func readCertificates(files []string) (all []*x509.Certificate) {
 	for _, file := range files {
-		text, _ := os.ReadFile(file)
+		text, _ := textfile.Read(file)
 		for _, der := range decodeBlocks(text, "CERTIFICATE") {
 			if c, err := x509.ParseCertificate(der); err == nil {
 				all = append(all, c)

@@ -15,7 +15,6 @@ import (
 	"net"
 	"net/http"
 	"net/url"
-	"os"
 	"reflect"
 	"slices"
 	"strings"
@@ -25,7 +24,7 @@ import (
 	"golang.org/x/net/http/httpguts"
 
 	"github.com/millrace-mq/millrace/internal/config"
-	"github.com/millrace-mq/millrace/internal/platform/secrets"
+	"github.com/millrace-mq/millrace/internal/platform/textfile"
 )
 
 // HTTPAuthOptions configure the requests to an HTTP service for authentication or authorization.
@@ -89,7 +88,7 @@ func openHTTPService(setting string, o HTTPAuthOptions, scope templateScope, cac
 		t.DialContext = o.Dialer.DialContext
 	}
 	if o.CA != "" {
-		text, err := os.ReadFile(o.CA)
+		text, err := textfile.Read(o.CA)
 		if err != nil {
 			return nil, fmt.Errorf("%s.ca: %w", setting, err)
 		}
@@ -139,7 +138,7 @@ func (s *httpService) parseRequest(scope templateScope) (err error) {
 	}
 	for _, item := range s.o.HeaderFiles {
 		name, file := config.SplitPair(item)
-		text, failure := readSecret(file)
+		text, failure := textfile.ReadSecret(file)
 		if failure != nil {
 			return fmt.Errorf("header_files: %w", failure)
 		}
@@ -154,18 +153,6 @@ func (s *httpService) parseRequest(scope templateScope) (err error) {
 		}
 	}
 	return err
-}
-
-// readSecret returns the first line of a file, which must not be blank.
-func readSecret(file string) (string, error) {
-	text, err := os.ReadFile(file)
-	line, _, _ := strings.Cut(string(text), "\n")
-	line = strings.TrimSuffix(line, "\r")
-	secrets.Register(file, line)
-	if err == nil && strings.TrimSpace(line) == "" {
-		err = fmt.Errorf("%s is empty; write the secret to its first line", file)
-	}
-	return line, err
 }
 
 // escapeURLValue escapes a value for both the path and the query of a URL.

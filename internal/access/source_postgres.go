@@ -17,6 +17,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/access/rules"
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/platform/pgurl"
+	"github.com/millrace-mq/millrace/internal/platform/textfile"
 )
 
 // database reads users and ACL rules from PostgreSQL. It is safe for concurrent use.
@@ -70,7 +71,7 @@ func openDatabase(o config.PostgreSQLAccess, cache *answerCache, old *database) 
 		return nil, fmt.Errorf("access.postgresql.url: %w", err)
 	}
 	if o.PasswordFile != "" {
-		if d.connect.Password, err = readSecret(o.PasswordFile); err != nil {
+		if d.connect.Password, err = textfile.ReadSecret(o.PasswordFile); err != nil {
 			return nil, fmt.Errorf("access.postgresql.password_file: %w", err)
 		}
 	}

@@ -11,6 +11,8 @@ import (
 	"strings"
 
 	"go.yaml.in/yaml/v4"
+
+	"github.com/millrace-mq/millrace/internal/platform/textfile"
 )
 
 // A decoder applies the settings of one YAML document to a Config.
@@ -23,6 +25,7 @@ type decoder struct {
 // decode applies the YAML in text to c and adds any errors to ps. source names the text in errors.
 func decode(c *Config, source string, text []byte, ps *errorCollector) {
 	d := &decoder{c, source, ps}
+	text = []byte(textfile.Decode(string(text)))
 	reader := yaml.NewDecoder(bytes.NewReader(text))
 	var document yaml.Node
 	switch err := reader.Decode(&document); {

@@ -2,12 +2,12 @@ package config
 
 import (
 	"fmt"
-	"os"
 	"reflect"
 	"regexp"
 	"strings"
 
 	"github.com/millrace-mq/millrace/internal/platform/secrets"
+	"github.com/millrace-mq/millrace/internal/platform/textfile"
 )
 
 // hidden is printed in place of a secret.
@@ -107,7 +107,7 @@ var (
 // readSecretFile returns the content of a file without its trailing line breaks. A blank file is an
 // error.
 func readSecretFile(path string) (string, error) {
-	text, err := os.ReadFile(path)
+	text, err := textfile.Read(path)
 	if err != nil {
 		return "", fmt.Errorf("failed to read the secret: %w", err)
 	}

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/config"
+	"github.com/millrace-mq/millrace/internal/platform/textfile"
 	"github.com/millrace-mq/millrace/internal/platform/wake"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/internal/transport/client"
@@ -145,7 +146,7 @@ func (c *connector) dial(ctx context.Context, o *client.Options) (conn *brokerCo
 		return nil, err
 	}
 	if c.o.PasswordFile != "" {
-		password, err := readSecret(c.o.PasswordFile)
+		password, err := textfile.ReadSecret(c.o.PasswordFile)
 		if err != nil {
 			return nil, err
 		}

@@ -4,6 +4,8 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+
+	"github.com/millrace-mq/millrace/internal/platform/textfile"
 )
 
 // hashedCertificateName matches the names that `openssl rehash` gives to certificates.
@@ -14,7 +16,7 @@ var hashedCertificateName = regexp.MustCompile(`^[0-9a-f]{8}\.[0-9]+$`)
 // skipped.
 func readCACertificates(path string) ([]byte, error) {
 	if info, err := os.Stat(path); err != nil || !info.IsDir() {
-		return os.ReadFile(path)
+		return textfile.Read(path)
 	}
 	entries, err := os.ReadDir(path)
 	if err != nil {
@@ -25,7 +27,7 @@ func readCACertificates(path string) ([]byte, error) {
 		if !hashedCertificateName.MatchString(e.Name()) {
 			continue
 		}
-		pem, err := os.ReadFile(filepath.Join(path, e.Name()))
+		pem, err := textfile.Read(filepath.Join(path, e.Name()))
 		if err != nil && !os.IsNotExist(err) {
 			return nil, err
 		}

@@ -10,7 +10,6 @@ import (
 	"maps"
 	"net"
 	"net/url"
-	"os"
 	"reflect"
 	"slices"
 	"strings"
@@ -20,7 +19,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/platform/pgurl"
-	"github.com/millrace-mq/millrace/internal/platform/secrets"
+	"github.com/millrace-mq/millrace/internal/platform/textfile"
 	"github.com/millrace-mq/millrace/internal/platform/wake"
 	"github.com/millrace-mq/millrace/internal/protocol/drop"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
@@ -484,18 +483,6 @@ func (c *connector) status() ConnectorStatus {
 	return s
 }
 
-// readSecret returns the first line of a file. An empty line is an error.
-func readSecret(file string) (string, error) {
-	text, err := os.ReadFile(file)
-	line, _, _ := strings.Cut(string(text), "\n")
-	line = strings.TrimSuffix(line, "\r")
-	secrets.Register(file, line)
-	if err == nil && strings.TrimSpace(line) == "" {
-		err = fmt.Errorf("%s: the first line is empty; it must contain the password or secret", file)
-	}
-	return line, err
-}
-
 // CheckFiles returns an error for each secret or certificate file of a connector that is missing,
 // unreadable or empty.
 func CheckFiles(name string, k config.Connector) error {
@@ -508,7 +495,7 @@ func CheckFiles(name string, k config.Connector) error {
 	}
 	check := func(setting, file string) {
 		if file != "" {
-			_, err := readSecret(file)
+			_, err := textfile.ReadSecret(file)
 			report(setting, err)
 		}
 	}
@@ -532,7 +519,7 @@ func (c *connector) readPassword() (string, error) {
 	if c.o.PasswordFile == "" {
 		return "", nil
 	}
-	return readSecret(c.o.PasswordFile)
+	return textfile.ReadSecret(c.o.PasswordFile)
 }
 
 // tlsConfig returns the TLS configuration for a new connection. It reads the files on every call,
@@ -550,7 +537,7 @@ func (c *connector) tlsConfig() (*tls.Config, error) {
 		}
 	}
 	if c.o.TLS.Cert != "" {
-		own, err := tls.LoadX509KeyPair(c.o.TLS.Cert, c.o.TLS.Key)
+		own, err := textfile.ReadKeyPair(c.o.TLS.Cert, c.o.TLS.Key)
 		if err != nil {
 			return nil, err
 		}

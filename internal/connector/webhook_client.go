@@ -26,6 +26,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/platform/clock"
 	"github.com/millrace-mq/millrace/internal/platform/secrets"
+	"github.com/millrace-mq/millrace/internal/platform/textfile"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/mqtt"
 )
@@ -57,7 +58,7 @@ func (c *connector) newWebhookClient() (*webhookClient, error) {
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 	}
 	if c.o.SecretFile != "" {
-		text, err := readSecret(c.o.SecretFile)
+		text, err := textfile.ReadSecret(c.o.SecretFile)
 		if err != nil {
 			return nil, err
 		}
@@ -83,7 +84,7 @@ func (h *webhookClient) loadHeaders() error {
 	}
 	for _, item := range o.HeaderFiles {
 		name, file := config.SplitPair(item)
-		value, err := readSecret(file)
+		value, err := textfile.ReadSecret(file)
 		if err != nil {
 			return err
 		}

@@ -13,6 +13,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/millrace-mq/millrace/internal/platform/textfile"
 )
 
 // ImportMode determines what a Batch does with each of its users.
@@ -79,10 +81,7 @@ func ReadBatch(ctx context.Context, r io.Reader, o ImportOptions) (*Batch, error
 	if o.HexHash != "" && !hexHashFormat.MatchString(o.HexHash) {
 		return nil, BatchError{fmt.Sprintf("invalid hash algorithm %q: must be sha256 or sha512 followed by :prefix, :suffix or :disable, or have the form pbkdf2-sha256:ITERATIONS", o.HexHash)}
 	}
-	buffered := bufio.NewReader(r)
-	if mark, _ := buffered.Peek(3); string(mark) == "\ufeff" { // spreadsheets write it
-		_, _ = buffered.Discard(3)
-	}
+	buffered := bufio.NewReader(textfile.NewReader(r))
 	in, b, lines := csv.NewReader(buffered), &Batch{Mode: o.Mode}, map[string]int{}
 	var header []string
 	var problems BatchError

@@ -12,6 +12,7 @@ import (
 
 	"github.com/tidwall/btree/v2"
 
+	"github.com/millrace-mq/millrace/internal/platform/textfile"
 	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 )
 
@@ -193,7 +194,7 @@ func Open(path string) (*File, error) {
 	if err := checkPlain(path); err != nil {
 		return nil, err
 	}
-	text, err := os.ReadFile(path)
+	text, err := textfile.Read(path)
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
 		return nil, err
 	}

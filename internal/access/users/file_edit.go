@@ -1,6 +1,9 @@
 package users
 
-import "github.com/millrace-mq/millrace/internal/access/editfile"
+import (
+	"github.com/millrace-mq/millrace/internal/access/editfile"
+	"github.com/millrace-mq/millrace/internal/platform/textfile"
+)
 
 // Edit atomically edits a password file with the change callback. Concurrent edits, including
 // edits by other processes, are serialized. A missing file is created with mode 0600 and the owner
@@ -10,7 +13,7 @@ func Edit(path string, change func(*File) error) error {
 		if err := checkPlain(path); err != nil {
 			return nil, err
 		}
-		text := string(old)
+		text := textfile.Decode(string(old))
 		f := userFile(text)
 		if err := change(f); err != nil {
 			return nil, err

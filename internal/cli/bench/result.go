@@ -7,6 +7,8 @@ import (
 	"io"
 	"os"
 	"time"
+
+	"github.com/millrace-mq/millrace/internal/platform/textfile"
 )
 
 // Result is the outcome of a run. It is written by "millrace bench -o json" and read by "millrace
@@ -148,7 +150,7 @@ func ReadResults(file string) ([]*Result, error) {
 	}
 	defer f.Close()
 	var all []*Result
-	for d := json.NewDecoder(f); ; {
+	for d := json.NewDecoder(textfile.NewReader(f)); ; {
 		var r Result
 		err := d.Decode(&r)
 		if errors.Is(err, io.EOF) && len(all) > 0 {

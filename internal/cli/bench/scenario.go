@@ -6,11 +6,12 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"os"
 	"path"
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/millrace-mq/millrace/internal/platform/textfile"
 )
 
 // Values of Scenario.Kind.
@@ -127,7 +128,7 @@ func Scenarios() ([]Scenario, error) {
 // reads the scenario from that file instead.
 func FindScenario(name string) (Scenario, error) {
 	if strings.HasSuffix(name, ".yaml") || strings.HasSuffix(name, ".yml") {
-		b, err := os.ReadFile(name)
+		b, err := textfile.Read(name)
 		if err != nil {
 			return Scenario{}, err
 		}

@@ -8,8 +8,9 @@ import (
 	"fmt"
 	"iter"
 	"net"
-	"os"
 	"time"
+
+	"github.com/millrace-mq/millrace/internal/platform/textfile"
 )
 
 // handshakes is the maximum number of concurrent TLS handshakes. Each one blocks an OS thread.
@@ -48,7 +49,7 @@ func (h *tlsHandshaker) init(e *eventLoop) error {
 	}
 	h.config = &tls.Config{ServerName: host, InsecureSkipVerify: t.Insecure, MinVersion: tls.VersionTLS12}
 	if t.CA != "" {
-		pem, err := os.ReadFile(t.CA)
+		pem, err := textfile.Read(t.CA)
 		if err != nil {
 			return err
 		}
@@ -58,7 +59,7 @@ func (h *tlsHandshaker) init(e *eventLoop) error {
 		}
 	}
 	if t.Cert != "" {
-		pair, err := tls.LoadX509KeyPair(t.Cert, t.Key)
+		pair, err := textfile.ReadKeyPair(t.Cert, t.Key)
 		if err != nil {
 			return fmt.Errorf("cannot load --cert %s with --key %s: %w; pass a PEM certificate and its matching private key", t.Cert, t.Key, err)
 		}

@@ -14,6 +14,8 @@ import (
 	"os"
 	"path/filepath"
 	"time"
+
+	"github.com/millrace-mq/millrace/internal/platform/textfile"
 )
 
 // Names of the files that MakeCertificates writes.
@@ -122,7 +124,7 @@ func readCA(dir string) (*x509.Certificate, crypto.Signer, error) {
 }
 
 func readPEM(name string) ([]byte, error) {
-	text, err := os.ReadFile(name)
+	text, err := textfile.Read(name)
 	if err != nil {
 		return nil, err
 	}

@@ -5,7 +5,8 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
-	"os"
+
+	"github.com/millrace-mq/millrace/internal/platform/textfile"
 )
 
 // PeerName is the DNS name in the certificate of every node. It does not depend on the node's
@@ -19,7 +20,7 @@ type TLSFiles struct{ Cert, Key, CA string }
 // reloaded for each connection, so they can be replaced without a restart.
 func (f *TLSFiles) TLS() (*tls.Config, error) {
 	cert := func() (*tls.Certificate, error) {
-		c, err := tls.LoadX509KeyPair(f.Cert, f.Key)
+		c, err := textfile.ReadKeyPair(f.Cert, f.Key)
 		if err != nil {
 			return nil, fmt.Errorf("certificate %s: %w", f.Cert, err)
 		}
@@ -29,7 +30,7 @@ func (f *TLSFiles) TLS() (*tls.Config, error) {
 	if err != nil {
 		return nil, err
 	}
-	pem, err := os.ReadFile(f.CA)
+	pem, err := textfile.Read(f.CA)
 	if err != nil {
 		return nil, fmt.Errorf("failed to read the CA certificate: %w", err)
 	}

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/internal/config/imported"
+	"github.com/millrace-mq/millrace/internal/platform/textfile"
 )
 
 // translateAuthorization translates the authorization sources, and reports whether they restrict
@@ -74,7 +75,7 @@ func (c *converter) requireProfile(aclFile string) {
 	if c.SecurityProfile != "" || err != nil || !info.Mode().IsRegular() {
 		return
 	}
-	text, _ := os.ReadFile(aclFile) // the import of that file reports errors
+	text, _ := textfile.Read(aclFile) // the import of that file reports errors
 	if bytes.Contains(text, []byte("security_profile")) {
 		c.Add(aclFile, "security_profile", "").Refuse("%v", errNoProfile)
 		c.SecurityProfile = Legacy // one refusal is enough

@@ -7,6 +7,8 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+
+	"github.com/millrace-mq/millrace/internal/platform/textfile"
 )
 
 // hoconEntry is one value in a HOCON file. Its path joins the keys with dots and numbers list
@@ -56,7 +58,7 @@ func (d *hoconDocument) parseFile(name, path string) error {
 	if info, err := os.Stat(name); err == nil && !info.Mode().IsRegular() {
 		return fmt.Errorf("%s is not a regular file", name)
 	}
-	text, err := os.ReadFile(name)
+	text, err := textfile.Read(name)
 	if err != nil {
 		return err
 	}

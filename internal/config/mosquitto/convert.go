@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/millrace-mq/millrace/internal/config/imported"
+	"github.com/millrace-mq/millrace/internal/platform/textfile"
 )
 
 // converter works in two steps. Reading assigns each option to the block that Mosquitto applies it
@@ -61,7 +62,7 @@ func Convert(file string) (*imported.Result, error) {
 }
 
 func (c *converter) readFile(file string, included bool) error {
-	text, err := os.ReadFile(file)
+	text, err := textfile.Read(file)
 	if err != nil {
 		return err
 	}

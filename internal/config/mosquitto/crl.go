@@ -4,11 +4,11 @@ import (
 	"crypto/x509"
 	"encoding/asn1"
 	"encoding/pem"
-	"os"
 	"slices"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/config/imported"
+	"github.com/millrace-mq/millrace/internal/platform/textfile"
 )
 
 // checkCRLs refuses a crlfile that lacks a current list of one of the listener's CAs. Mosquitto
@@ -56,7 +56,7 @@ func readPEM[T any](o *imported.Option, parse func([]byte) (T, error)) (all []T)
 
 // readNamedFile returns the contents of an option's file, or refuses the option.
 func readNamedFile(o *imported.Option) []byte {
-	text, err := os.ReadFile(o.Take(""))
+	text, err := textfile.Read(o.Take(""))
 	if err != nil {
 		o.Refuse("%v; the import must check this file, so run it where the file is readable", err)
 	}

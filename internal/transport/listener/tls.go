@@ -7,12 +7,12 @@ import (
 	"encoding/pem"
 	"errors"
 	"fmt"
-	"os"
 	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
 
+	"github.com/millrace-mq/millrace/internal/platform/textfile"
 	"github.com/millrace-mq/millrace/internal/platform/vfs"
 )
 
@@ -47,7 +47,7 @@ type TLS struct {
 // load reads the certificate, key and CA files and builds a TLS configuration. It also returns the
 // contents of the client CA file.
 func (t *TLS) load() (*tls.Config, []byte, error) {
-	cert, err := tls.LoadX509KeyPair(t.CertFile, t.KeyFile)
+	cert, err := textfile.ReadKeyPair(t.CertFile, t.KeyFile)
 	if err != nil {
 		return nil, nil, fmt.Errorf("failed to load certificate %s: %w", t.CertFile, err)
 	}
@@ -74,7 +74,7 @@ func (t *TLS) load() (*tls.Config, []byte, error) {
 		}
 		return cfg, nil, nil
 	}
-	clientCAs, err := os.ReadFile(t.ClientCAFile)
+	clientCAs, err := textfile.Read(t.ClientCAFile)
 	if err != nil {
 		return nil, nil, fmt.Errorf("failed to read client CA file: %w", err)
 	}
