@@ -2,11 +2,11 @@ package config
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
 	"slices"
 	"strings"
 
+	"github.com/millrace-mq/millrace/internal/platform/errlist"
 	"github.com/millrace-mq/millrace/internal/platform/secrets"
 )
 
@@ -85,6 +85,7 @@ func (c *errorCollector) add(key, reason string) {
 }
 
 // err joins the recorded errors, sorted by source and line. It returns nil if there are none.
+// See errlist.Join for the limits.
 func (c *errorCollector) err() error {
 	slices.SortStableFunc(c.all, func(a, b *Error) int {
 		return cmp.Or(cmp.Compare(a.Source, b.Source), cmp.Compare(a.Line, b.Line))
@@ -93,7 +94,7 @@ func (c *errorCollector) err() error {
 	for i, e := range c.all {
 		errs[i] = e
 	}
-	return errors.Join(errs...)
+	return errlist.Join(errs)
 }
 
 // closestMatch returns the candidate with the smallest edit distance to a misspelled word, or "" if

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/millrace-mq/millrace/internal/platform/errlist"
 	"github.com/millrace-mq/millrace/topic"
 )
 
@@ -36,7 +37,7 @@ func ParseACL(text []byte, name string) (*Set, error) {
 		}
 	}
 	if len(f.errs) > 0 {
-		return nil, errors.Join(f.errs...)
+		return nil, errlist.Join(f.errs)
 	}
 	if f.goAuth {
 		return f.goAuthSet(), nil

@@ -12,12 +12,13 @@ import (
 
 	"go.yaml.in/yaml/v4"
 
+	"github.com/millrace-mq/millrace/internal/platform/errlist"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/topic"
 )
 
 // ParseYAML parses rules in Millrace's YAML format. name is the file name, used in Rule.Place and
-// in errors. The error lists every problem with its line number.
+// in errors. The error lists the problems with their line numbers.
 func ParseYAML(text []byte, name string) (*Set, error) {
 	var doc yaml.Node
 	decoder := yaml.NewDecoder(bytes.NewReader(text))
@@ -34,7 +35,7 @@ func ParseYAML(text []byte, name string) (*Set, error) {
 		})
 	}
 	if len(p.errs) > 0 {
-		return nil, errors.Join(p.errs...)
+		return nil, errlist.Join(p.errs)
 	}
 	return New(f.rules, f.groups), nil
 }
@@ -101,13 +102,13 @@ func (p *yamlParser) entries(n *yaml.Node, what string, f func(key string, value
 		p.errorf(n, "%s: expected a mapping of keys to values", what)
 		return
 	}
-	var seen []string
+	seen := map[string]bool{}
 	for i := 0; i+1 < len(n.Content); i += 2 {
 		key := n.Content[i].Value
-		if slices.Contains(seen, key) {
+		if seen[key] {
 			p.errorf(n.Content[i], "duplicate key %s", key)
 		}
-		seen = append(seen, key)
+		seen[key] = true
 		f(key, n.Content[i+1])
 	}
 }

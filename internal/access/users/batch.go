@@ -14,6 +14,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/millrace-mq/millrace/internal/platform/errlist"
 	"github.com/millrace-mq/millrace/internal/platform/textfile"
 )
 
@@ -65,9 +66,9 @@ func (e BatchError) Error() string { return strings.Join(e, "\n") + "; no change
 
 func (e *BatchError) add(line int, err error) {
 	if err != nil && line > 0 {
-		*e = append(*e, fmt.Sprintf("line %d: %v", line, err))
+		*e = append(*e, errlist.Shorten(fmt.Sprintf("line %d: %v", line, err)))
 	} else if err != nil {
-		*e = append(*e, err.Error())
+		*e = append(*e, errlist.Shorten(err.Error()))
 	}
 }
 

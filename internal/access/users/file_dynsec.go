@@ -7,6 +7,8 @@ import (
 	"io"
 	"path/filepath"
 	"strings"
+
+	"github.com/millrace-mq/millrace/internal/platform/errlist"
 )
 
 // IsDynamicSecurity reports whether file belongs to Mosquitto's dynamic security plugin, based on
@@ -50,5 +52,5 @@ func readDynamicSecurity(r io.Reader, file string) (map[string]*User, error) {
 		}
 		users[c.Name] = u
 	}
-	return users, errors.Join(errs...)
+	return users, errlist.Join(errs)
 }

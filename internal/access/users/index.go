@@ -1,7 +1,6 @@
 package users
 
 import (
-	"errors"
 	"fmt"
 	"hash/maphash"
 	"maps"
@@ -12,6 +11,8 @@ import (
 	"strings"
 
 	"github.com/tidwall/btree/v2"
+
+	"github.com/millrace-mq/millrace/internal/platform/errlist"
 )
 
 // lineIndex finds the users in the text of a password file. It takes 12 to 20 bytes per user in
@@ -67,7 +68,7 @@ func newLineIndex(text, file string) (*lineIndex, error) {
 		x.sorted = append(x.sorted, offsets[name])
 		*x.findSlot(name) = offsets[name] + 1
 	}
-	return x, errors.Join(errs...)
+	return x, errlist.Join(errs)
 }
 
 // addProfile records the groups and the tenant of u, which was parsed from line. It copies them,

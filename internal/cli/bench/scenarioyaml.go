@@ -9,6 +9,8 @@ import (
 	"regexp"
 
 	"go.yaml.in/yaml/v4"
+
+	"github.com/millrace-mq/millrace/internal/platform/errlist"
 )
 
 // ParseScenarios parses one scenario from each YAML document in b. Unknown fields are errors. Every
@@ -75,7 +77,7 @@ func describeYAMLError(file string, err error) error {
 		}
 		errs = append(errs, fmt.Errorf("%s: %s", at, t))
 	}
-	return errors.Join(errs...)
+	return errlist.Join(errs)
 }
 
 // addFieldPositions prefixes each error from Validate with the file and line of the invalid field.
@@ -94,5 +96,5 @@ func addFieldPositions(file string, document *yaml.Node, err error) error {
 		}
 		errs = append(errs, fmt.Errorf("%s:%d: %w", file, line, one))
 	}
-	return errors.Join(errs...)
+	return errlist.Join(errs)
 }

@@ -11,6 +11,7 @@ import (
 	"go.yaml.in/yaml/v4"
 
 	"github.com/millrace-mq/millrace/internal/config"
+	"github.com/millrace-mq/millrace/internal/platform/errlist"
 )
 
 // aclRule is a Millrace ACL rule, in the structure of the YAML rules file.
@@ -63,7 +64,7 @@ func Rules(text, name string, d Deployment) (file string, open bool, err error) 
 		}
 		rules = append(rules, more...)
 	}
-	if err := errors.Join(errs...); err != nil {
+	if err := errlist.Join(errs); err != nil {
 		return "", false, err
 	}
 	out, err := yaml.Marshal(map[string][]aclRule{"rules": rules})

@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"strings"
 	"unicode"
+
+	"github.com/millrace-mq/millrace/internal/platform/errlist"
 )
 
 // erlangTerm is a parsed Erlang term. Only the kinds that occur in an acl.conf are supported.
@@ -36,7 +38,7 @@ type termReader struct {
 type syntaxError struct{ error }
 
 func (r *termReader) fail(format string, a ...any) {
-	panic(&syntaxError{fmt.Errorf("%s:%d: %s", r.name, r.line, fmt.Sprintf(format, a...))})
+	panic(&syntaxError{fmt.Errorf("%s:%d: %s", r.name, r.line, errlist.Shorten(fmt.Sprintf(format, a...)))})
 }
 
 // recoverSyntaxError recovers from a panic raised by termReader.fail and stores the error in *err.

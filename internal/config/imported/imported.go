@@ -16,6 +16,7 @@ import (
 	"strings"
 
 	"github.com/millrace-mq/millrace/internal/config"
+	"github.com/millrace-mq/millrace/internal/platform/errlist"
 )
 
 // Option is one option of the input. Its methods do nothing on a nil *Option, which represents an
@@ -199,7 +200,7 @@ func (r *Result) HasSection(section string) bool {
 }
 
 // Finish refuses every unhandled option, and checks that a node can load the result. The error
-// joins all refusals. After an error the result must not be used.
+// joins the refusals. After an error the result must not be used.
 func (r *Result) Finish() error {
 	for _, o := range r.Options {
 		if !o.handled {
@@ -207,7 +208,7 @@ func (r *Result) Finish() error {
 		}
 	}
 	if len(r.refusals) > 0 {
-		return errors.Join(r.refusals...)
+		return errlist.Join(r.refusals)
 	}
 	var err error
 	r.Config, err = config.Parse("converted configuration", []byte(r.YAML()))
@@ -218,7 +219,7 @@ func (r *Result) Finish() error {
 	for _, problem := range problems.Unwrap() {
 		r.refuseSetting(problem)
 	}
-	return errors.Join(r.refusals...)
+	return errlist.Join(r.refusals)
 }
 
 // refuseSetting attributes an invalid setting to the option that it came from.
