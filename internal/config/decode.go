@@ -12,6 +12,7 @@ import (
 
 	"go.yaml.in/yaml/v4"
 
+	"github.com/millrace-mq/millrace/internal/platform/yamltag"
 	"github.com/millrace-mq/millrace/internal/platform/textfile"
 )
 
@@ -45,7 +46,7 @@ func decode(c *Config, source string, text []byte, ps *errorCollector) {
 		d.addAt(d.originOf(n), "", "not a Millrace configuration: expected YAML sections such as \"limits:\"; run `millrace config print --defaults` for an example")
 		return
 	}
-	if isNull(resolveAlias(document.Content[0])) {
+	if d.refuseTags(document.Content[0]) || isNull(resolveAlias(document.Content[0])) {
 		return
 	}
 	d.decodeSection(document.Content[0], reflect.ValueOf(c).Elem(), "")
@@ -65,6 +66,7 @@ func (d *decoder) addSyntaxError(err error, text []byte) {
 var (
 	tabIndent    = regexp.MustCompile(`(?m)^ *\t`)
 	unquotedHash = regexp.MustCompile(`(?m)^[^#\n]*[\[,] *# *[\],]`)
+	unquotedBang = regexp.MustCompile(`(?m)^[ -]*\w+: +!`)
 )
 
 // syntaxHint returns the fix for a common YAML mistake that explains the parser's reason, or "". It
@@ -73,6 +75,8 @@ func syntaxHint(reason string, text []byte) string {
 	switch {
 	case (strings.Contains(reason, "cannot start any token") || strings.Contains(reason, "tab character")) && tabIndent.Match(text):
 		return "; indent with spaces, because YAML does not allow tabs for indentation"
+	case unquotedBang.Match(text):
+		return "; " + yamltag.Reason
 	case (strings.HasPrefix(reason, "did not find expected") || strings.HasPrefix(reason, "found a comment")) && unquotedHash.Match(text):
 		return `; an unquoted # starts a comment, so put the topic filter in quotes, as in ["#"]`
 	}

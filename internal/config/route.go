@@ -103,7 +103,7 @@ func (c *Connector) WithRoutes(source, text string) (*Connector, error) {
 		d.addSyntaxError(err, []byte(text))
 	} else if len(document.Content) == 0 || document.Content[0].Kind != yaml.SequenceNode {
 		d.addAt(settingOrigin{source: source}, "", "expected a YAML list of routes, such as: - {from: sensors/+, where: payload.alarm == true}")
-	} else {
+	} else if !d.refuseTags(document.Content[0]) {
 		d.setOrigin("out", d.originOf(document.Content[0]))
 		d.decodeRoutes(document.Content[0], reflect.ValueOf(&changed.Out).Elem(), "out")
 		changed.parseOut(d.errorCollector, "out")
@@ -122,6 +122,8 @@ func (d *decoder) decodeRoutes(n *yaml.Node, into reflect.Value, path string) {
 		case item.Kind == yaml.MappingNode:
 			d.recordOrigins(item, at, 2)
 			list = append(list, formatRouteMapping(item))
+		case item.Kind == yaml.ScalarNode && routesHaveTag(item.Value):
+			d.addAt(d.originOf(item), at, errTag)
 		case item.Kind == yaml.ScalarNode && !isNull(item):
 			list = append(list, item.Value)
 		default:

@@ -11,6 +11,7 @@ import (
 	"go.yaml.in/yaml/v4"
 
 	"github.com/millrace-mq/millrace/internal/platform/errlist"
+	"github.com/millrace-mq/millrace/internal/platform/yamltag"
 )
 
 // ParseScenarios parses one scenario from each YAML document in b. Unknown fields are errors. Every
@@ -26,6 +27,9 @@ func ParseScenarios(file string, b []byte) ([]Scenario, error) {
 			return all, nil
 		case err != nil:
 			return nil, describeYAMLError(file, err)
+		}
+		if tagged := yamltag.Find(&n); tagged != nil {
+			return nil, fmt.Errorf("%s:%d: %s", file, tagged[0].Line, yamltag.Reason)
 		}
 		var s Scenario
 		if err := strict.Decode(&s); err != nil {
