@@ -47,16 +47,27 @@ func parseRules(f configuration.AccessFile) (*rules.Set, error) {
 	}
 	set, err := access.ParseRules([]byte(f.Text), f.Name)
 	if err != nil {
-		return nil, fmt.Errorf("access.rules: %w", err)
+		return set, fmt.Errorf("access.rules: %w", err)
 	}
 	return set, nil
+}
+
+// parseStoredRules is like parseRules, but accepts the ambiguous rules that an earlier version has
+// stored. They keep their meaning, so that all nodes of a cluster decide alike.
+func (n *Node) parseStoredRules(f configuration.AccessFile) (*rules.Set, error) {
+	set, err := parseRules(f)
+	if set != nil && err != nil {
+		n.log.Warn("the stored ACL rules are ambiguous; correct them and save them again", "error", err)
+		return set, nil
+	}
+	return set, err
 }
 
 // applyAccess puts the access settings of cfg into effect with the users and ACL rules of state,
 // and rechecks the clients. After an error, nothing has changed. The caller must hold n.reload.
 func (n *Node) applyAccess(cfg *config.Config, unavailable map[string]error, state *configuration.State) error {
 	next := n.readAccess(state)
-	set, err := parseRules(next.rules)
+	set, err := n.parseStoredRules(next.rules)
 	if err == nil {
 		err = n.setAccess(next, func() error { return n.access.reload(cfg, unavailable, next.userSource(), set) })
 	}
@@ -90,7 +101,7 @@ func (n *Node) applyUsersAndRules() {
 	next := n.readAccess(n.settings.Read(n.own.Load()))
 	err := n.setAccess(next, func() error {
 		if next.rules != old.rules {
-			set, err := parseRules(next.rules)
+			set, err := n.parseStoredRules(next.rules)
 			if err != nil {
 				return err
 			}

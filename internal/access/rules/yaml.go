@@ -13,12 +13,17 @@ import (
 	"go.yaml.in/yaml/v4"
 
 	"github.com/millrace-mq/millrace/internal/platform/errlist"
+	"github.com/millrace-mq/millrace/internal/platform/yamltag"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/topic"
 )
 
 // ParseYAML parses rules in Millrace's YAML format. name is the file name, used in Rule.Place and
 // in errors. The error lists the problems with their line numbers.
+//
+// Earlier versions stored rules with YAML tags, or with a list that lacks its brackets. If those
+// are the only problems, ParseYAML returns the error together with the rules as those versions
+// read them.
 func ParseYAML(text []byte, name string) (*Set, error) {
 	var doc yaml.Node
 	decoder := yaml.NewDecoder(bytes.NewReader(text))
@@ -27,6 +32,9 @@ func ParseYAML(text []byte, name string) (*Set, error) {
 	}
 	p := &yamlParser{name: name}
 	p.refuseFurtherDocuments(decoder)
+	for _, n := range yamltag.Find(&doc) {
+		p.ambiguityf(n, "%s", yamltag.Reason)
+	}
 	f := ruleFile{groups: map[string][]string{}}
 	if len(doc.Content) > 0 {
 		p.mapping(doc.Content[0], "rules file", map[string]func(*yaml.Node){
@@ -34,10 +42,10 @@ func ParseYAML(text []byte, name string) (*Set, error) {
 			"rules":  func(n *yaml.Node) { f.readRules(p, n) },
 		})
 	}
-	if len(p.errs) > 0 {
+	if len(p.errs) > p.ambiguities {
 		return nil, errlist.Join(p.errs)
 	}
-	return New(f.rules, f.groups), nil
+	return New(f.rules, f.groups), errlist.Join(p.errs)
 }
 
 type ruleFile struct {
@@ -65,12 +73,19 @@ func (f *ruleFile) readRules(p *yamlParser, n *yaml.Node) {
 
 // yamlParser reads a YAML file of rules and collects its errors.
 type yamlParser struct {
-	name string
-	errs []error
+	name        string
+	errs        []error
+	ambiguities int // number of errs that come from ambiguityf
 }
 
 func (p *yamlParser) errorf(n *yaml.Node, format string, a ...any) {
 	p.errs = append(p.errs, fmt.Errorf("%s:%d: %s", p.name, n.Line, fmt.Sprintf(format, a...)))
+}
+
+// ambiguityf reports text that has a meaning, but probably not the intended one.
+func (p *yamlParser) ambiguityf(n *yaml.Node, format string, a ...any) {
+	p.errorf(n, format+` (see "Ambiguous ACL rules" in CHANGELOG.md)`, a...)
+	p.ambiguities++
 }
 
 func (p *yamlParser) refuseFurtherDocuments(decoder *yaml.Decoder) {
@@ -136,6 +151,9 @@ func (p *yamlParser) stringList(n *yaml.Node) []string {
 		if item.Kind != yaml.ScalarNode || item.Value == "" {
 			p.errorf(item, "expected a nonempty string or a list of nonempty strings")
 			continue
+		}
+		if item.Style&(yaml.SingleQuotedStyle|yaml.DoubleQuotedStyle) == 0 && strings.Contains(item.Value, ",") {
+			p.ambiguityf(item, "%q is read as one value; for a list, write [%[1]s], and for a value with a comma, use quotes", item.Value)
 		}
 		all = append(all, item.Value)
 	}
