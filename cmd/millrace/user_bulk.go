@@ -46,7 +46,8 @@ func userImportCommand() *cobra.Command {
 invalid, no user is changed.
 
 The first row names the columns: username, and any of password, password_hash, groups, superuser
-and tenant. An existing user keeps the fields that have no column.
+and tenant. An existing user keeps the fields that have no column. The separator is a comma, a
+semicolon or a tab.
 
 For users from EMQX, with the columns user_id, password_hash, salt and is_superuser, name the
 algorithm with --hex-hash.

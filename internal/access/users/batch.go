@@ -1,7 +1,6 @@
 package users
 
 import (
-	"bufio"
 	"cmp"
 	"context"
 	"encoding/csv"
@@ -13,9 +12,9 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"unicode/utf8"
 
 	"github.com/millrace-mq/millrace/internal/platform/errlist"
-	"github.com/millrace-mq/millrace/internal/platform/textfile"
 )
 
 // ImportMode determines what a Batch does with each of its users.
@@ -72,9 +71,10 @@ func (e *BatchError) add(line int, err error) {
 	}
 }
 
-// ReadBatch reads users as CSV (RFC 4180), and hashes their passwords as it goes. The first row
-// names the columns: username, and any of password, salt and Columns. It returns a BatchError
-// for invalid input, and otherwise the error of r or ctx.
+// ReadBatch reads users as CSV (RFC 4180), and hashes their passwords as it goes. The separator is
+// a comma, a semicolon or a tab. The first row names the columns, in any letter case: username, and
+// any of password, salt and Columns. It returns a BatchError for invalid input, and otherwise the
+// error of r or ctx.
 func ReadBatch(ctx context.Context, r io.Reader, o ImportOptions) (*Batch, error) {
 	if !slices.Contains([]ImportMode{ImportCreate, ImportUpdate, ImportUpsert, ImportRemove}, o.Mode) {
 		return nil, BatchError{fmt.Sprintf("invalid mode %q: must be create, update, upsert or remove", o.Mode)}
@@ -82,14 +82,17 @@ func ReadBatch(ctx context.Context, r io.Reader, o ImportOptions) (*Batch, error
 	if o.HexHash != "" && !hexHashFormat.MatchString(o.HexHash) {
 		return nil, BatchError{fmt.Sprintf("invalid hash algorithm %q: must be sha256 or sha512 followed by :prefix, :suffix or :disable, or have the form pbkdf2-sha256:ITERATIONS", o.HexHash)}
 	}
-	buffered := bufio.NewReader(textfile.NewReader(r))
-	in, b, lines := csv.NewReader(buffered), &Batch{Mode: o.Mode}, map[string]int{}
+	in, err := newSheetReader(r)
+	if err != nil {
+		return nil, err
+	}
+	b, lines := &Batch{Mode: o.Mode}, map[string]int{}
 	var header []string
 	var problems BatchError
 	for len(problems) < maxBatchErrors && (header != nil || problems == nil) {
-		fields, err := in.Read()
+		fields, err := in.readRow()
 		if syntax, ok := errors.AsType[*csv.ParseError](err); ok {
-			problems.add(syntax.StartLine, fmt.Errorf("%w: give one field per column, and quote a field that contains commas", syntax.Err))
+			problems.add(syntax.StartLine, fmt.Errorf("%w: %s", syntax.Err, separatorHint))
 			continue
 		} else {
 			err = cmp.Or(context.Cause(ctx), err)
@@ -123,31 +126,22 @@ func ReadBatch(ctx context.Context, r io.Reader, o ImportOptions) (*Batch, error
 	return b, nil
 }
 
-// emqxColumns maps the column names of EMQX's user files to those of Columns.
-var emqxColumns = map[string]string{"user_id": "username", "is_superuser": "superuser"}
-
-// checkHeader does not quote the fields, because they may be a user and a password.
-func checkHeader(fields []string) ([]string, error) {
-	known := append(slices.Insert(Columns(), 1, "password"), "salt")
-	for i, name := range fields {
-		name = cmp.Or(emqxColumns[name], name)
-		fields[i] = name
-		if !slices.Contains(known, name) || slices.Index(fields, name) < i {
-			return nil, fmt.Errorf("column %d is unknown or repeated: the first row must name columns from %s", i+1, strings.Join(known, ","))
-		}
-	}
-	if !slices.Contains(fields, "username") {
-		return nil, errors.New("the column username is missing")
-	}
-	return fields, nil
-}
-
 func (row *BatchRow) parse(header, fields []string, o ImportOptions) (err error) {
 	const minRandomPassword = 20
 	var password []byte
 	var salt string
+	if len(fields) != len(header) {
+		return fmt.Errorf("%w: %s", csv.ErrFieldCount, separatorHint)
+	}
 	for i, value := range fields {
+		if !utf8.ValidString(value) {
+			return fmt.Errorf("column %d is not valid UTF-8: save the file as CSV UTF-8", i+1)
+		}
 		switch header[i] {
+		case "":
+			if value != "" {
+				return fmt.Errorf("column %d has a value, but no name in the first row", i+1)
+			}
 		case "username":
 			row.Name = value
 		case "password":
