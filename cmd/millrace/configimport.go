@@ -1,20 +1,22 @@
 package main
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
 	"maps"
+	"os"
 	"slices"
 
 	"github.com/spf13/cobra"
 
-	"github.com/millrace-mq/millrace/internal/platform/textfile"
 	"github.com/millrace-mq/millrace/internal/access"
 	"github.com/millrace-mq/millrace/internal/access/users"
 	"github.com/millrace-mq/millrace/internal/config/emqx"
 	"github.com/millrace-mq/millrace/internal/config/imported"
 	mosquittoconf "github.com/millrace-mq/millrace/internal/config/mosquitto"
+	"github.com/millrace-mq/millrace/internal/platform/textfile"
 )
 
 func configImportCommand() *cobra.Command {
@@ -30,13 +32,17 @@ at the top of the result. The command fails and writes nothing if an option is u
 if leaving it out would weaken access control or lose messages.
 
 Mosquitto password files, ACL files and dynamic-security.json are validated and used without
-conversion. The result for EMQX or mosquitto-go-auth is a draft that you must review.`,
+conversion. The result for EMQX or mosquitto-go-auth is a draft that you must review.
+
+For EMQX, the command also reads the EMQX_* variables of its own environment.`,
 		Example: `  millrace config import /etc/mosquitto/mosquitto.conf > millrace.yaml
   millrace config check -c millrace.yaml
   millrace config import /etc/emqx/emqx.conf > millrace.yaml
   millrace config import /etc/emqx/acl.conf > rules.yaml`,
 		Args: argRange(1, 1),
 		RunE: func(c *cobra.Command, files []string) error {
+			deployment.Env = os.Environ()
+			deployment.SecurityProfile = cmp.Or(deployment.SecurityProfile, os.Getenv("EMQX_SECURITY_PROFILE"))
 			if !slices.Contains([]string{"", emqx.Legacy, emqx.Hardened}, deployment.SecurityProfile) {
 				return fmt.Errorf("invalid --security-profile %s: must be legacy or hardened", deployment.SecurityProfile)
 			}
@@ -72,7 +78,7 @@ conversion. The result for EMQX or mosquitto-go-auth is a draft that you must re
 			return err
 		},
 	}
-	c.Flags().StringVar(&deployment.SecurityProfile, "security-profile", "", "for EMQX 6, the `profile` that EMQX_SECURITY_PROFILE selects: legacy or hardened")
+	c.Flags().StringVar(&deployment.SecurityProfile, "security-profile", "", "for EMQX 6, the `profile` of its security settings: legacy or hardened (env: EMQX_SECURITY_PROFILE)")
 	c.Flags().BoolVar(&deployment.ValidTenantNames, "valid-tenant-names", false, "for EMQX, confirm that each value of a mountpoint's placeholder is a valid tenant name")
 	return c
 }

@@ -19,6 +19,8 @@ type Deployment struct {
 	SecurityProfile string
 	// ValidTenantNames confirms that each value of a mountpoint's placeholder is a tenant name.
 	ValidTenantNames bool
+	// Env holds the variables of EMQX, in the format of os.Environ.
+	Env []string
 }
 
 // The security profiles of EMQX 6. Earlier versions behave like Legacy.
@@ -61,11 +63,16 @@ func Conf(text, file string, d Deployment) (*imported.Result, error) {
 		return nil, err
 	}
 	c := &converter{Result: imported.Result{From: "an EMQX configuration"}, Deployment: d, file: file}
-	entries, err := c.readFiles(text)
+	all, err := c.readFiles(text)
 	if err != nil {
 		return nil, err
 	}
-	for _, e := range entries {
+	variables, err := all.parseEnvironment(d.Env)
+	if err != nil {
+		return nil, err
+	}
+	c.noteEnvironment(variables)
+	for _, e := range all.entries {
 		o := c.Add(e.place, e.path, e.value)
 		if e.replacedBy != "" {
 			o.Note("replaced by the value at %s", e.replacedBy)
@@ -102,10 +109,13 @@ func refuseVersion4(text, file string) error {
 // readFiles returns the entries of the main file, preceded by the entries of the two lower-priority
 // files that EMQX merges with it. These are base.hocon and cluster.hocon. The latter holds changes
 // made on the EMQX dashboard.
-func (c *converter) readFiles(text string) ([]hoconEntry, error) {
+func (c *converter) readFiles(text string) (*hoconDocument, error) {
 	var main, all hoconDocument
 	if err := main.parse(text, c.file, ""); err != nil || filepath.Ext(c.file) == ".hocon" {
-		return main.entries, err
+		return &main, err
+	}
+	if _, err := main.parseEnvironment(c.Env); err != nil { // a variable can set node.data_dir
+		return nil, err
 	}
 	data := "data"
 	for _, e := range main.entries {
@@ -136,7 +146,7 @@ func (c *converter) readFiles(text string) ([]hoconEntry, error) {
 		}
 	}
 	err := all.parse(text, c.file, "")
-	return all.entries, err
+	return &all, err
 }
 
 // find returns the option at a path, or nil.
