@@ -1,9 +1,9 @@
 package main
 
 import (
+	"bufio"
 	"cmp"
 	"context"
-	"encoding/csv"
 	"errors"
 	"fmt"
 	"net/http"
@@ -77,6 +77,9 @@ func historyCommand() *cobra.Command {
 command shows the last hour. Use --since, --until and --last to choose another range.
 
 A node keeps message history for one day by default. See docs/messaging/history.md for retention settings.
+
+In CSV, binary data is written as "base64:" and its encoding. Text that a spreadsheet would run as
+a formula, or that begins with "base64:" or an apostrophe, gets a leading apostrophe.
 
 Specify a time as ` + timeFlagHelp + `.`,
 		Example: `  millrace history 'sensors/#'
@@ -246,7 +249,7 @@ func (a *adminCommand) warnAboutGaps(query string) {
 // printMessages prints history messages in the selected output format, one per line.
 func (a *adminCommand) printMessages(list []admin.PastMessage) error {
 	a.printed += len(list)
-	table := csv.NewWriter(a.out)
+	table := bufio.NewWriter(a.out)
 	for i := range list {
 		m := new(list[i])
 		m.Topic, m.Client = a.localName(m.Topic), a.localName(m.Client)
@@ -262,7 +265,7 @@ func (a *adminCommand) printMessages(list []admin.PastMessage) error {
 		case "json":
 			err = writeJSON(a.out, m)
 		case "csv":
-			err = table.Write([]string{m.Time, m.Topic, m.Client, payload})
+			err = writeCSVRow(table, m.Time, m.Topic, m.Client, payload)
 		default:
 			words := []string{printable(m.Topic), printable(payload)}
 			if at, unknown := time.Parse(time.RFC3339, m.Time); unknown == nil {
@@ -274,6 +277,5 @@ func (a *adminCommand) printMessages(list []admin.PastMessage) error {
 			return err
 		}
 	}
-	table.Flush()
-	return table.Error()
+	return table.Flush()
 }
