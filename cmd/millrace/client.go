@@ -60,8 +60,7 @@ func newPagePrinter[T any](a *adminCommand, limit int, table *textTable, row fun
 			}
 		}
 		if a.json() {
-			_, err := lines.WriteTo(a.out)
-			return printed != limit || limit == 0, err
+			return printed != limit || limit == 0, writeJSONLines(a.out, lines.Bytes())
 		}
 		return printed != limit || limit == 0, table.write(rows)
 	}

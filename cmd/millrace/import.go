@@ -99,7 +99,7 @@ func (o *importOptions) run(c *cobra.Command, path string) error {
 // print writes a report. onlyChecked is true if nothing was imported.
 func (o *importOptions) print(c *cobra.Command, r *migration.ImportReport, onlyChecked bool) error {
 	if o.output == "json" {
-		return json.NewEncoder(c.OutOrStdout()).Encode(r)
+		return writeJSON(c.OutOrStdout(), r)
 	}
 	first := "IMPORTED"
 	if onlyChecked {

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"bufio"
 	"context"
 	"errors"
 	"fmt"
@@ -51,6 +50,9 @@ func subCommand() *cobra.Command {
 		Long: `Subscribe to one or more topic filters and print each message on its own line until
 interrupted. Each message is acknowledged after it is printed. The command reconnects
 automatically if the connection is lost.
+
+On a terminal, a value with control characters or binary data is printed in quotes, with
+escapes. Output to a pipe or a file, and -o raw, are unchanged.
 
 With --since, the command replays the message history before it prints live messages, and
 warns about gaps in the history on standard error. After a reconnect it resumes shortly
@@ -116,8 +118,7 @@ func (o *subOptions) run(c *cobra.Command, filters []string) error {
 	if err != nil {
 		return err
 	}
-	out := bufio.NewWriter(c.OutOrStdout())
-	write, err := o.writer(out)
+	write, err := o.writer(c.OutOrStdout())
 	if err != nil {
 		return err
 	}
@@ -129,7 +130,7 @@ func (o *subOptions) run(c *cobra.Command, filters []string) error {
 		ctx = limited
 	}
 	subscriber := pubsub.Subscriber{
-		Write:        func(p *mqtt.Publish) error { return errors.Join(write(p), out.Flush()) },
+		Write:        write,
 		ReportGap:    func(gap history.GapNotice) { warnAboutGap(c.ErrOrStderr(), gap) },
 		Timeout:      o.timeout,
 		Reconnect:    o.reconnect,
@@ -146,7 +147,7 @@ func (o *subOptions) run(c *cobra.Command, filters []string) error {
 	} else if err != nil && ctx.Err() != nil {
 		err = nil // interrupted, or --for elapsed
 	}
-	return errors.Join(err, out.Flush())
+	return err
 }
 
 // buildSubscribe validates the flags and filters and returns the SUBSCRIBE packet.
@@ -200,7 +201,7 @@ func (o *subOptions) buildSubscribe(filters []string) (*mqtt.Subscribe, error) {
 }
 
 // writer returns a function that prints one message in the selected format.
-func (o *subOptions) writer(out *bufio.Writer) (func(p *mqtt.Publish) error, error) {
+func (o *subOptions) writer(out io.Writer) (func(p *mqtt.Publish) error, error) {
 	format := o.format
 	switch {
 	case format != "" && (o.output != "text" || o.topics):
@@ -216,7 +217,11 @@ func (o *subOptions) writer(out *bufio.Writer) (func(p *mqtt.Publish) error, err
 	case format == "":
 		format = "%p"
 	}
-	l, err := pubsub.ParseFormat(format)
+	var quote func(string) string
+	if isTerminal(out) {
+		quote = printable
+	}
+	l, err := pubsub.ParseFormat(format, quote)
 	return func(p *mqtt.Publish) error { return l.Write(out, p, time.Now()) }, err
 }
 

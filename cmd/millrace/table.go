@@ -10,6 +10,8 @@ import (
 	"strings"
 	"unicode"
 	"unicode/utf8"
+
+	"github.com/millrace-mq/millrace/internal/platform/logging"
 )
 
 // isTerminal reports whether the reader or writer w is a terminal.
@@ -96,9 +98,23 @@ func printable(s string) string {
 	return s
 }
 
-// writeJSON writes v as one line of JSON.
+// writeJSON writes v as one line of JSON. On a terminal, it also escapes the control characters
+// that JSON permits.
 func writeJSON(w io.Writer, v any) error {
-	e := json.NewEncoder(w)
+	var line bytes.Buffer
+	e := json.NewEncoder(&line)
 	e.SetEscapeHTML(false)
-	return e.Encode(v)
+	if err := e.Encode(v); err != nil {
+		return err
+	}
+	return writeJSONLines(w, line.Bytes())
+}
+
+// writeJSONLines is like writeJSON for values that are already encoded.
+func writeJSONLines(w io.Writer, text []byte) error {
+	if escaped := logging.Escape(text); len(escaped) > len(text) && isTerminal(w) {
+		text = escaped
+	}
+	_, err := w.Write(text)
+	return err
 }

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/platform/logging"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
@@ -95,8 +96,9 @@ func digit(b bool) byte {
 	return '0'
 }
 
-// ParseFormat parses the template of the --format flag.
-func ParseFormat(text string) (Format, error) {
+// ParseFormat parses the template of the --format flag. quote makes the value of a placeholder safe
+// for a terminal. It is nil for other output.
+func ParseFormat(text string, quote func(string) string) (Format, error) {
 	text = strings.NewReplacer(`\\`, `\`, `\n`, "\n", `\t`, "\t").Replace(text)
 	var l Format
 	for text != "" {
@@ -110,10 +112,23 @@ func ParseFormat(text string) (Format, error) {
 		if rest == "" || verbs[rest[0]] == nil {
 			return nil, fmt.Errorf("invalid --format: unknown placeholder %%%.1s; valid placeholders are:\n%s", rest, FormatHelp)
 		}
-		l = append(l, verbs[rest[0]])
+		l = append(l, placeholder(rest[0], quote))
 		text = rest[1:]
 	}
 	return l, nil
+}
+
+func placeholder(verb byte, quote func(string) string) func(*strings.Builder, *mqtt.Publish, time.Time) {
+	if quote == nil {
+		return verbs[verb]
+	} else if verb == 'j' { // quotes around it would make it a string
+		quote = func(text string) string { return string(logging.Escape([]byte(text))) }
+	}
+	return func(w *strings.Builder, p *mqtt.Publish, now time.Time) {
+		var value strings.Builder
+		verbs[verb](&value, p, now)
+		w.WriteString(quote(value.String()))
+	}
 }
 
 // Write formats p and writes it to w, followed by a newline.

@@ -1,6 +1,8 @@
 package screen
 
 import (
+	"strings"
+	"unicode"
 	"unicode/utf8"
 
 	"github.com/gdamore/tcell/v3"
@@ -82,7 +84,7 @@ func (c *Canvas) Bottom(n int) { c.line = max(c.line, c.Height-n) }
 // put draws t starting at column x, clipped at column end. It returns the next free column.
 func (c *Canvas) put(x, end int, t StyledText) int {
 	style := c.style(t.Style)
-	for rest := t.Text; rest != "" && x < min(end, c.Width); {
+	for rest := strings.Map(replaceControl, t.Text); rest != "" && x < min(end, c.Width); {
 		var width int
 		rest, width = c.screen.Put(x, c.line, rest, style)
 		if width == 0 {
@@ -91,6 +93,14 @@ func (c *Canvas) put(x, end int, t StyledText) int {
 		x += width
 	}
 	return x
+}
+
+// replaceControl keeps the control characters in a client's text from reaching the terminal.
+func replaceControl(r rune) rune {
+	if unicode.IsControl(r) || unicode.Is(unicode.Bidi_Control, r) {
+		return unicode.ReplacementChar
+	}
+	return r
 }
 
 // Column describes a column of a table.

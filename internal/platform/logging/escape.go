@@ -13,13 +13,15 @@ import (
 type escapingWriter struct{ w io.Writer }
 
 func (w escapingWriter) Write(text []byte) (int, error) {
-	if _, err := w.w.Write(escape(text)); err != nil {
+	if _, err := w.w.Write(Escape(text)); err != nil {
 		return 0, err
 	}
 	return len(text), nil
 }
 
-func escape(text []byte) []byte {
+// Escape returns text with the characters that escapingWriter describes as \uXXXX. Valid JSON keeps
+// its meaning.
+func Escape(text []byte) []byte {
 	harmless := func(r rune) bool { return r < 0x7f || unicode.IsPrint(r) }
 	var out []byte
 	from := 0 // start of the text not yet copied to out
