@@ -12,8 +12,8 @@ import (
 
 	"go.yaml.in/yaml/v4"
 
-	"github.com/millrace-mq/millrace/internal/platform/yamltag"
 	"github.com/millrace-mq/millrace/internal/platform/textfile"
+	"github.com/millrace-mq/millrace/internal/platform/yamltag"
 )
 
 // A decoder applies the settings of one YAML document to a Config.
@@ -170,6 +170,10 @@ func (d *decoder) decodeField(n *yaml.Node, f schemaField, path string) {
 			list = append(list, key+": "+value.Value)
 		})
 		f.value.Set(reflect.ValueOf(list))
+	case f.tag.Get("list") != "" && resolveAlias(n).Kind == yaml.SequenceNode:
+		var items []string // stored as one string, separated by commas
+		d.decodeField(n, schemaField{value: reflect.ValueOf(&items).Elem()}, path)
+		f.value.SetString(strings.Join(items, ","))
 	case f.value.Kind() == reflect.Slice && resolveAlias(n).Kind == yaml.SequenceNode:
 		list := []string{}
 		for _, item := range resolveAlias(n).Content {
