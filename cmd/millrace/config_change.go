@@ -154,11 +154,12 @@ func (a *configChangeCommand) readFile(args []string) error {
 		a.change.Own = true
 		return nil
 	}
-	settings, contents, err := config.LoadDocument(config.Source{File: args[0]})
+	file, err := config.LoadUnresolved(config.Source{File: args[0]})
 	if err != nil {
 		return err
 	}
-	a.change.Settings = map[string]any{}
+	settings, contents := file.Document(), file.FileContents()
+	a.change.Settings, a.change.RunWithout = map[string]any{}, file.Node.RunWithout
 	for key, value := range settings {
 		a.change.Settings[key] = json.RawMessage(value)
 	}
@@ -182,9 +183,10 @@ func configApplyCommand() *cobra.Command {
 	c := a.bindChange(&cobra.Command{
 		Use: "apply [FILE]", Short: "Replace the cluster settings with those of a file", Args: argRange(0, 1),
 		Long: `Replace the cluster settings with those of a configuration file, including the password file and
-the ACL rules that it names. Settings that the file omits return to their defaults. The file's
-node settings are ignored. Without FILE, the node at the --admin address uses its own file,
-variables and flags.
+the ACL rules that it names. Settings that the file omits return to their defaults. To omit a
+protection that is in effect, such as access.rules, list it in the file's node.run_without. The
+file's other node settings are ignored. Without FILE, the node at the --admin address uses its
+own file, variables and flags.
 
 Every node validates the change first. Either all of it is applied, or nothing. Each node also
 reads its secrets again.

@@ -53,21 +53,30 @@ func LoadForNode(src Source) (*Config, error) {
 	return nil, ps.err()
 }
 
-// LoadDocument returns the cluster settings of src, and the result of Config.FileContents.
-// Unlike Load, it resolves no references, accepts masked secrets, and checks only that each value
-// has the right type. An empty file is an error.
+// LoadDocument is like LoadUnresolved, but returns only the cluster settings and the result of
+// Config.FileContents.
 func LoadDocument(src Source) (Document, map[string]string, error) {
+	c, err := LoadUnresolved(src)
+	if c == nil {
+		return nil, nil, err
+	}
+	return c.Document(), c.contents, err
+}
+
+// LoadUnresolved is like Load, but resolves no references, accepts masked secrets, and checks only
+// that each value has the right type. An empty file is an error.
+func LoadUnresolved(src Source) (*Config, error) {
 	ps := newErrorCollector()
 	ps.allowsMasked = true
 	c, err := src.read(ps)
 	if err != nil {
-		return nil, nil, err
+		return nil, err
 	} else if src.File != "" && len(ps.all) == 0 && !ps.isPresent("") {
-		return nil, nil, fmt.Errorf("%s is empty; restore its content, or write {} to reset all cluster settings", src.File)
+		return nil, fmt.Errorf("%s is empty; restore its content, or write {} to reset all cluster settings", src.File)
 	}
 	c.inheritQueueDefaults(ps)
 	c.recordGiven(ps)
-	return c.Document(), c.contents, ps.err()
+	return c, ps.err()
 }
 
 // read applies the sources to the defaults.

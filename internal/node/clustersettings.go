@@ -33,7 +33,13 @@ func (n *Node) configure(ctx context.Context) (previousRoutes []byte, err error)
 	own := n.own.Load()
 	n.settings = &configuration.VersionStore{Replicas: n.store.Replicas, Queues: n.store.Queues, IsStandalone: n.routing == nil, HistorySize: n.store.HistorySize()}
 	previousRoutes = n.settings.Read(own).Routes()
-	if err := n.settings.Seed(ctx, own, n.checkProposal); err != nil {
+	n.loadProtections()
+	if !n.settings.IsStandalone { // Seed makes no proposal in an existing cluster
+		if err := n.checkNodeProtections(own); err != nil {
+			return nil, err
+		}
+	}
+	if err := n.settings.Seed(ctx, own, func(p *configuration.Proposal) error { return n.checkProposal(own, p) }); err != nil {
 		return nil, err
 	}
 	if err := n.retireUnusedFiles(own); err != nil {
@@ -59,8 +65,9 @@ func (n *Node) configure(ctx context.Context) (previousRoutes []byte, err error)
 }
 
 // checkProposal returns an error unless this node can use the settings from its own configuration.
-func (n *Node) checkProposal(p *configuration.Proposal) error {
-	if err := checkChange(p.From.Settings, p.Settings, p.Config); err != nil {
+// The caller must hold n.reload.
+func (n *Node) checkProposal(own *configuration.Own, p *configuration.Proposal) error {
+	if err := errors.Join(checkChange(p.From.Settings, p.Settings, p.Config), n.checkProtections(own, p)); err != nil {
 		return err
 	}
 	if keys := p.From.Settings.ListLiteralSecrets(p.Settings); len(keys) > 0 {
@@ -111,6 +118,7 @@ func (n *Node) applySettings(ctx context.Context, own *configuration.Own, state 
 	cfg, isStarting := c.merged, n.status.Load() == nil
 	n.config = cfg
 	n.own.Store(own)
+	n.saveProtections(own, state)
 	n.store.Queues.SetPolicy(queuePolicy(cfg))
 	if isStarting || len(c.taken) > 0 {
 		n.broker.SetLimits(new(brokerLimits(cfg)))

@@ -112,7 +112,7 @@ func TestReloadKeepsAccessThroughMistakes(t *testing.T) {
 			}
 		}
 		writeUsers("")
-		expectRefusal("the previous users stay")
+		expectRefusal("had content before")
 		writeUsers(both)
 		writeRulesFile(t, cfg, "rules: [{allow: all}]\n---\nrules: [{deny: all}]")
 		expectRefusal("second YAML document")

@@ -162,7 +162,7 @@ type Node struct {
 	status     atomic.Pointer[admin.ConfigStatus] // written under reload
 	parts      admin.NodeComponents               // set when the node has started
 
-	reload            reloadLock     // guards the fields up to isBaselineUnsaved
+	reload            reloadLock     // guards the fields up to areProtectionsUnsaved
 	config            *config.Config // the settings currently in effect
 	routes            []byte         // those of config.Connectors
 	applied           accessState
@@ -171,6 +171,9 @@ type Node struct {
 	baseline          configuration.Baseline // nil until it is read
 	accessFileTimes   map[string]time.Time   // see markRewrittenFiles
 	isBaselineUnsaved bool
+
+	protections           configuration.ProtectionRecord // see saveProtections
+	areProtectionsUnsaved bool
 
 	becameUnavailable chan struct{} // wakes watchDocuments
 

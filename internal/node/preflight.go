@@ -35,6 +35,9 @@ func checkStart(cfg *config.Config, isStrict bool) error {
 	if cfg = cfg.Completed(); isStrict {
 		errs = append(errs, checkChange(nil, cfg.Document(), cfg))
 	}
+	if own != nil {
+		errs = append(errs, predictOmissions(own))
+	}
 	if isStrict && own != nil {
 		errs = append(errs, own.Problem())
 	}

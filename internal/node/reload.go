@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/config"
@@ -153,15 +152,15 @@ func (n *Node) replaceOwn(cfg *config.Config) (report admin.ReloadReport, err er
 	if err != nil {
 		return report, err
 	}
-	if n.config.Admin.Token != "" && cfg.Admin.Token == "" {
-		return report, errors.New("admin.token: the setting is missing; restore it, or restart the node to run the admin API without a token")
-	}
 	ctx, cancel := context.WithTimeout(n.watchCtx, commitTimeout)
 	defer cancel()
 	if n.settings.IsStandalone {
-		if err := n.commitFile(ctx, own); err != nil {
-			return report, err
-		}
+		err = n.commitFile(ctx, own)
+	} else {
+		err = n.checkNodeProtections(own)
+	}
+	if err != nil {
+		return report, err
 	}
 	if err := n.retireUnusedFiles(own); err != nil {
 		return report, err
@@ -177,30 +176,12 @@ func (n *Node) commitFile(ctx context.Context, own *configuration.Own) error {
 		_, err = n.mergeSettings(p.Config)
 	}
 	if err == nil {
-		err = errors.Join(n.checkProposal(p), n.checkAccessRemains(p))
+		err = n.checkProposal(own, p)
 	}
 	if err == nil {
 		_, err = n.settings.Commit(ctx, p)
 	}
 	return err
-}
-
-// checkAccessRemains returns an error if a reload looks like a failed deployment: the ACL rules are
-// gone, or a file with rules or several users has become empty.
-func (n *Node) checkAccessRemains(p *configuration.Proposal) error {
-	oldRules, rules := p.From.Files[configuration.RulesKey], p.Files[configuration.RulesKey]
-	oldUsers, users := p.From.Files[configuration.UsersKey], p.Files[configuration.UsersKey]
-	switch {
-	case oldRules.Name != "" && rules.Name == "":
-		return fmt.Errorf("access.rules: the setting or %s is missing; restore it, or restart the node to run without ACL rules", oldRules.Name)
-	case oldUsers.Name != "" && users.Name == "":
-		return fmt.Errorf("access.users: the setting or %s is missing; restore it, or restart the node to run without a password file", oldUsers.Name)
-	case rules.Name != "" && rules.Text == "" && !n.access.rules.IsEmpty():
-		return fmt.Errorf("access.rules: %s is empty, so the previous rules stay in effect. To deny everything, leave a comment line in the file", rules.Name)
-	case users.Name != "" && users.Text == "" && strings.Count(strings.TrimSpace(oldUsers.Text), "\n") > 0:
-		return fmt.Errorf("access.users: %s is empty, so the previous users stay in effect. To remove all users, leave a comment line in the file", users.Name)
-	}
-	return nil
 }
 
 // ReloadCertificates reloads TLS certificates and keys, and returns the names of the listeners that
@@ -222,7 +203,7 @@ func (n *Node) ReloadCertificates() (listeners []string, err error) {
 }
 
 // ApplyConfig is like Reload, and then makes the cluster settings of cfg those of all nodes. It
-// deletes data if they say so, without asking.
+// deletes data if they say so, without asking, but ends no protection by omission.
 func (n *Node) ApplyConfig(ctx context.Context, cfg *config.Config) error {
 	report, err := n.reloadWith(cfg, nil, false)
 	if err != nil || n.settings.IsStandalone {
@@ -232,7 +213,10 @@ func (n *Node) ApplyConfig(ctx context.Context, cfg *config.Config) error {
 	if err := own.Problem(); err != nil {
 		return err
 	}
-	result, err := n.parts.ChangeConfig(ctx, "the program of "+n.name, admin.ConfirmsAll, func(*configuration.State) (configuration.Content, error) { return own.Content, nil })
+	result, err := n.parts.ChangeConfig(ctx, "the program of "+n.name, admin.ConfirmsAll, func(current *configuration.State) (configuration.Content, error) {
+		p := configuration.Proposal{From: current, Content: own.Content}
+		return p.Content, p.CheckOmissions(own.Config.Node.RunWithout)
+	})
 	if i := slices.IndexFunc(result.Nodes, func(s admin.ConfigStatus) bool { return s.Error != "" }); i >= 0 {
 		return fmt.Errorf("version %d is not in effect on %s: %s", result.Version, result.Nodes[i].Node, result.Nodes[i].Error)
 	}

@@ -97,6 +97,10 @@ func TestRestoredNodeKeepsAccessControl(t *testing.T) {
 			if _, err := millrace.Restore(&saved, restored.Node.DataDir, nil); err != nil {
 				t.Fatal(err)
 			}
+			if cfg.Access.JWT.Secret != "" {
+				expectOmission(t, startError(t, restored), "access.jwt")
+				restored.Node.RunWithout = []string{"access.jwt"}
+			}
 			withRunningNode(t, restored, func(r *adminRig, _ *millrace.Node) {
 				for _, who := range [][3]string{{"", "", c.nobody}, {"anna", "wrong", c.nobody}, {"anna", "sesame", c.by}, {"ben", "b", c.ben}} {
 					if got := loginOutcome(r, who[0], who[1]); got != who[2] && who[2] != "" {
@@ -194,6 +198,7 @@ func TestRestoredUsersDoNotReturnWhenTheSettingIsRemoved(t *testing.T) {
 	restored.Access.Users = writePasswordFile(t, cfg.Access.Users, "anna")
 	withRunningNode(t, restored, func(*adminRig, *millrace.Node) {})
 	restored.Access.Users, restored.Access.JWT.Secret = "", millrace.Secret(strings.Repeat("s", 32))
+	restored.Node.RunWithout = []string{"access.users"}
 	withRunningNode(t, restored, func(r *adminRig, _ *millrace.Node) {
 		if got := loginOutcome(r, "bob", "sesame"); got != "refused" {
 			t.Errorf("the removed user %s", got)

@@ -78,7 +78,23 @@ func (r *sequenceRun) takeFileStep(s Step) {
 	case s.Kind == reapplyExport:
 		r.reapplyExport(s.Node)
 	case isValid:
-		r.requestSettings(Step{Node: s.Node, Settings: settings, IsConfirmed: true}, map[string]any{"own": true})
+		r.omitRules(s.Node)
+		r.requestSettings(Step{Node: s.Node, Settings: settings, IsConfirmed: true}, map[string]any{"own": true, "run_without": []string{config.RulesKey}})
+	}
+}
+
+// omitRules applies a node's file, which has no ACL rules, if the cluster has some. No confirmation
+// may be enough for that.
+func (r *sequenceRun) omitRules(node int) {
+	var export admin.ConfigExport
+	if _, body := r.request(node, http.MethodGet, "config/export", nil); json.Unmarshal(body, &export) != nil {
+		return
+	}
+	if settings, _, _ := parseExport(export.Text); settings[config.RulesKey] == "" {
+		return
+	}
+	if outcome, body := r.request(node, http.MethodPost, "config", admin.ConfigChange{Version: &export.Version, Own: true, Confirm: true}); outcome == model.Accepted {
+		r.reportViolation(model.RuleSettings, "", "a file that omits the ACL rules of version %d was applied: %s", export.Version, body)
 	}
 }
 

@@ -68,6 +68,7 @@ type ConfigChange struct {
 	Lists        map[string][]string `json:"lists,omitempty" doc:"Items of list settings by key. They may contain commas. A masked secret keeps its current value."`
 	Users        *string             `json:"users,omitempty" doc:"Content of the file that access.users names. Required if that name changes."`
 	Rules        *string             `json:"rules,omitempty" doc:"Content of the file that access.rules names. Required if that name changes."`
+	RunWithout   []string            `json:"run_without,omitempty" doc:"Protections that 'settings' or 'own' omits on purpose, as in node.run_without. With 'own', the node's list also counts."`
 	DryRun       bool                `json:"dry_run,omitempty" doc:"Whether to validate and preview the change without applying it."`
 	Confirm      bool                `json:"confirm,omitempty" doc:"Whether to apply the change even if it has risks or losses."`
 	ConfirmRisks bool                `json:"confirm_risks,omitempty" doc:"Whether to apply the change even if it has risks. It still fails if it has losses."`
@@ -179,14 +180,25 @@ func (a *api) changeConfig(ctx context.Context, in *struct{ Body ConfigChange })
 		callerFromContext(ctx).addAuditField("dry_run", true)
 	}
 	p, result, err := a.propose(ctx, func(current *configuration.State) (configuration.Content, error) { return a.edit(current, c) })
-	if err != nil || c.DryRun {
+	if err != nil {
 		return result, err
+	}
+	if c.Settings != nil || c.Own {
+		err = p.CheckOmissions(c.RunWithout)
+	}
+	if err != nil && !c.DryRun {
+		return result, Invalid("%v", err)
+	} else if err != nil { // the preview still shows the differences
+		result.Warnings = append(result.Warnings, strings.Split(err.Error(), "\n")...)
+	}
+	if c.DryRun {
+		return result, nil
 	}
 	p.Author, p.Comment = callerFromContext(ctx).describe(), c.Comment
 	return result, a.commit(ctx, p, confirmationOf(c.Confirm, c.ConfirmRisks), &result)
 }
 
-// edit returns the settings that a request asks for.
+// edit returns the settings that a request asks for. It completes c.RunWithout.
 func (a *api) edit(current *configuration.State, c *ConfigChange) (next configuration.Content, err error) {
 	if c.Version != nil && *c.Version != current.Version.Number {
 		return next, errConfigChanged
@@ -210,7 +222,7 @@ func (a *api) edit(current *configuration.State, c *ConfigChange) (next configur
 		if err != nil {
 			return next, Invalid("%v", err)
 		}
-		next = own.Clone()
+		next, c.RunWithout = own.Clone(), slices.Concat(c.RunWithout, own.Config.Node.RunWithout)
 	case c.Rollback != nil:
 		old, found := current.FindVersion(*c.Rollback)
 		// Version 0 stands for the defaults. A cluster never ran with it, because its first version

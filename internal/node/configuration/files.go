@@ -216,11 +216,3 @@ func ReadOwn(cfg *config.Config, hasDataDir bool, previous *Own) (*Own, error) {
 	}
 	return own, nil
 }
-
-// mayBeLost reports whether path is missing, and has one of the default file names under which Path
-// finds a file in the data directory. It compares only the base name, because the data directory
-// may have moved.
-func mayBeLost(path, name string) bool {
-	_, err := os.Stat(path)
-	return err != nil && slices.Contains(datadir.FileNames(name), filepath.Base(path))
-}

@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"path/filepath"
 	"slices"
 
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
@@ -233,7 +232,7 @@ func (s *VersionStore) Seed(ctx context.Context, own *Own, check func(*Proposal)
 	if !s.IsStandalone && state.table.IsFormed() {
 		return s.upgradeFormat10(ctx, own)
 	}
-	if err := cmp.Or(own.Problem(), state.checkFilesRemain(own)); err != nil {
+	if err := own.Problem(); err != nil {
 		return err
 	}
 	p, err := s.ProposeFile(state, own, "start")
@@ -257,22 +256,4 @@ func (s *VersionStore) ProposeFile(from *State, own *Own, cause string) (p *Prop
 		err = fmt.Errorf("%w\n%s was set through the admin API, and is stored in the data directory; to replace it, set it in the configuration file", err, e.Key)
 	}
 	return p, err
-}
-
-// checkFilesRemain returns an error if a password file or ACL rules have vanished from the data
-// directory of a standalone node, or only its former cluster has them. The node would otherwise
-// admit more clients than before.
-func (s *State) checkFilesRemain(own *Own) error {
-	previous := s.Settings.Unresolved()
-	for key, name := range defaultNames {
-		path := pathIn(previous, key)
-		switch {
-		case !s.IsFromFile(key) || own.Files[key].Name != "":
-		case !s.Version.IsStandalone:
-			return fmt.Errorf("%s: the cluster settings have this file, and a start without cluster.address would drop it; set cluster.address or %[1]s", key)
-		case mayBeLost(path, name):
-			return fmt.Errorf("%s: %s is missing; restore it, or set %[1]s to another file", key, filepath.Join(own.Config.Node.DataDir, filepath.Base(path)))
-		}
-	}
-	return nil
 }

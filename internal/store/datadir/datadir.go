@@ -40,6 +40,8 @@ const (
 	// BaselineFile records the cluster settings of the node's own configuration that were in
 	// effect.
 	BaselineFile = "BASELINE"
+	// ProtectionFile records the access settings that the next start must not omit.
+	ProtectionFile = "PROTECTION"
 	// CapacityFile records the disk space that the node could recently use.
 	CapacityFile = "CAPACITY"
 	// TicketsFile holds the secrets for TLS session tickets.

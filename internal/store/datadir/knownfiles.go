@@ -17,6 +17,7 @@ var Contents = []KnownFile{
 	{Users, "password file, which the node only reads; `access.users` can set another location", true},
 	{Rules, "ACL rules; `access.rules` can set another location. In YAML or JSON format, the file is named `" + Rules + ".yaml` or `" + Rules + ".json`", true},
 	{BaselineFile, "digests of the cluster settings in the node's own file, to tell an edit from an outdated value", false},
+	{ProtectionFile, "names of the [protections](configuration.md#remove-a-protection) that the next start must not omit", false},
 	{CapacityFile, "disk space that the node could recently use, to recognize space that another program has taken", false},
 	{ClockFile, "last saved value of the node's clock; the clock resumes from this value after a restart", true},
 	{FormatFile, "format version and feature level of the data directory", true},
