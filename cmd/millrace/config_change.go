@@ -175,6 +175,11 @@ func (a *configChangeCommand) attachFiles(settings config.Document, contents map
 	if f, ok := content.Files[configuration.RulesKey]; ok {
 		a.change.Rules = &f.Text
 	}
+	for _, key := range slices.Sorted(maps.Keys(content.Files)) {
+		if content.Clone().CompareInline(key, contents) != nil {
+			fmt.Fprintf(os.Stderr, "warning: the change uses the copy in file_contents, which differs from %s; to use the file, remove %s from file_contents\n", content.Files[key].Name, key)
+		}
+	}
 	return err
 }
 

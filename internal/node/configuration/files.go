@@ -152,6 +152,23 @@ func (c Content) readFile(key, path string, contents map[string]string) error {
 	return nil
 }
 
+// CompareInline returns an error if contents has the file of a key, and the named file exists with
+// other content. Either of the two may be the one that was edited. c then gets the content of the
+// named file, so that a Baseline notices each further edit.
+func (c Content) CompareInline(key string, contents map[string]string) error {
+	inline := c.Files[key]
+	if _, isInline := contents[key]; !isInline {
+		return nil
+	} else if _, err := os.Stat(inline.Name); errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	if err := c.readFile(key, inline.Name, nil); err != nil || c.Files[key] == inline {
+		return err
+	}
+	return fmt.Errorf("%s: %s differs from its copy in file_contents; to use the file, remove %[1]s from file_contents, "+
+		"and to use the copy, move the file away (see \"Exports as configuration files\" in CHANGELOG.md)", key, inline.Name)
+}
+
 // CheckFiles parses the files, except for those that previous has too.
 func (c Content) CheckFiles(previous Content) error {
 	return errors.Join(c.checkFile(UsersKey, previous), c.checkFile(RulesKey, previous))
@@ -207,7 +224,7 @@ func ReadOwn(cfg *config.Config, hasDataDir bool, previous *Own) (*Own, error) {
 		if hasDataDir {
 			path = Path(cfg, key)
 		}
-		if err := cmp.Or(own.readFile(key, path, cfg.FileContents()), own.checkFile(key, parsed)); err != nil {
+		if err := cmp.Or(own.readFile(key, path, cfg.FileContents()), own.CompareInline(key, cfg.FileContents()), own.checkFile(key, parsed)); err != nil {
 			own.invalid[key] = err
 		}
 	}
