@@ -178,8 +178,9 @@ func (c *Config) checkQuotas(ps *errorCollector) {
 			ps.add(key, reason)
 		}
 		checkBounds(ps, key, reflect.ValueOf(q))
-		for _, l := range q.Listeners {
-			if _, ok := c.Listeners[l]; !ok && !strings.Contains(l, "*") {
+		// A cluster's quotas and a node's listeners cannot change at the same moment.
+		if !c.isCombined || c.Cluster.Address == "" {
+			for _, l := range q.ListMissingListeners(c.Listeners) {
 				ps.add(key+".listeners", fmt.Sprintf("listener %s is not configured", l))
 			}
 		}

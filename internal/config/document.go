@@ -131,7 +131,7 @@ func (d Document) Unresolved() *Config { return d.decode(newErrorCollector()) }
 func (c *Config) With(d Document) (*Config, error) {
 	ps := newErrorCollector()
 	whole := d.decode(ps)
-	whole.lookUp = c.lookUp
+	whole.lookUp, whole.isCombined = c.lookUp, true
 	whole.resolve(ps)
 	copyNodeSettings(reflect.ValueOf(whole).Elem(), reflect.ValueOf(c.Completed()).Elem(), schemaField{})
 	whole.check(ps)

@@ -58,6 +58,15 @@ func rejectEmptySelectors(ps *errorCollector, key string, q *Quota) {
 	}
 }
 
+// ListMissingListeners returns the listeners that q names without a wildcard, and that are not
+// among the given ones.
+func (q *Quota) ListMissingListeners(listeners map[string]Listener) []string {
+	return slices.DeleteFunc(slices.Clone(q.Listeners), func(name string) bool {
+		_, exists := listeners[name]
+		return exists || strings.Contains(name, "*")
+	})
+}
+
 func (q *Quota) selectsWholeTenants() bool {
 	return len(q.Users)+len(q.Groups)+len(q.Clients)+len(q.Listeners) == 0 && !q.Anonymous
 }

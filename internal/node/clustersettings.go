@@ -47,7 +47,7 @@ func (n *Node) configure(ctx context.Context) (previousRoutes []byte, err error)
 	}
 	state := n.settings.Read(own)
 	if n.config, err = own.Config.With(state.Settings); err == nil {
-		err = checkClusterSettings(n.config)
+		err = errors.Join(checkClusterSettings(n.config), checkListenersKeepQuotas(own.Config, state.Settings))
 	}
 	if err == nil {
 		sysInterval, presence := startOptions(n.config)
@@ -125,6 +125,7 @@ func (n *Node) applySettings(ctx context.Context, own *configuration.Own, state 
 	}
 	if isStarting || slices.Contains(c.taken, "quotas") {
 		n.broker.Access.SetQuotas(quotas(cfg))
+		n.warnAboutIdleQuotas(cfg)
 	}
 	if err = n.store.Queues.AwaitCatalog(ctx); err != nil && !n.settings.IsStandalone {
 		n.log.Warn("a queue of the cluster settings is not available yet", "error", err)
@@ -250,7 +251,7 @@ func (n *Node) checkSettingsChange(settings config.Document) (check admin.Config
 	n.reload.Lock()
 	c, err := n.mergeSettings(next)
 	n.reload.Unlock()
-	if err = cmp.Or(err, checkChange(current, settings, next)); err != nil {
+	if err = cmp.Or(err, checkChange(current, settings, next), n.checkNewQuotaListeners(current, next)); err != nil {
 		return check, err
 	}
 	limits, store := n.broker.LimitsInEffect(new(brokerLimits(next))), n.broker.Retained.Store()

@@ -370,7 +370,10 @@ func (n *Node) storageOptions(cfg *config.Config, o *options) *storage.Options {
 		Pacer: n.pacer, MemoryLimit: n.memory,
 		Options: membership.Options{
 			Config: cfg, Log: n.log, Clock: n.poller.Clock(), Network: o.network, Step: n.starting.setStep, Halt: n.starting.halt, AwaitDisconnected: n.awaitDisconnected,
-			HasSettings: len(n.own.Load().Settings) > 0, CheckSettings: n.checkBeforeJoin,
+			HasSettings: len(n.own.Load().Settings) > 0,
+			CheckSettings: func(settings config.Document) error {
+				return errors.Join(n.checkBeforeJoin(settings), checkListenersKeepQuotas(n.own.Load().Config, settings))
+			},
 			Answers: slices.Concat(n.peerRPC.Methods(), historyservice.Answers(&n.history), []mesh.RPCMethod{tickets.NewRPCMethod(&n.tickets)}),
 		},
 		Disk: o.disk, Runner: n.queueing, Drops: n.broker.Drops(), Routing: n.routing, Reading: n.starting.progress, MustRebuild: o.mustRebuild,

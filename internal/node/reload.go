@@ -157,7 +157,7 @@ func (n *Node) replaceOwn(cfg *config.Config) (report admin.ReloadReport, err er
 	if n.settings.IsStandalone {
 		err = n.commitFile(ctx, own)
 	} else {
-		err = n.checkNodeProtections(own)
+		err = errors.Join(n.checkNodeProtections(own), checkListenersKeepQuotas(own.Config, n.settings.Read(own).Settings))
 	}
 	if err != nil {
 		return report, err
