@@ -50,7 +50,7 @@ func TestProtectionDoesNotEndByOmission(t *testing.T) {
 		"access.users": func(c *millrace.Config) {
 			c.Access.Users = writePasswordFile(t, filepath.Join(t.TempDir(), "p"), "bob")
 		},
-		"access.jwt":      func(c *millrace.Config) { c.Access.JWT.Secret = secret },
+		"access.jwt":      func(c *millrace.Config) { c.Access.JWT.Secret, c.Access.JWT.Audience = secret, "any" },
 		"access.http.url": func(c *millrace.Config) { c.Access.HTTP.URL = "http://127.0.0.1:1/login" },
 		"admin.token":     func(c *millrace.Config) { c.Admin.Token = secret },
 		"listeners.tcp.login": func(c *millrace.Config) {

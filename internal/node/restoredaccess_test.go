@@ -79,8 +79,10 @@ func TestRestoredNodeKeepsAccessControl(t *testing.T) {
 		"a cluster": {func(c *millrace.Config) {
 			c.Access.Users, c.Access.Rules, c.Cluster.Address = write("passwd", anna), write("r.yaml", "rules:\n  - allow: publish\n    topics: [a]\n"), "127.0.0.1:0"
 		}, "refused", "obeys", "obeys"},
-		"users elsewhere": {func(c *millrace.Config) { c.Access.JWT.Secret = millrace.Secret(strings.Repeat("s", 32)) }, "refused", "refused", "may all"},
-		"no users":        {func(*millrace.Config) {}, "may all", "may all", ""},
+		"users elsewhere": {func(c *millrace.Config) {
+			c.Access.JWT.Secret, c.Access.JWT.Audience = millrace.Secret(strings.Repeat("s", 32)), "any"
+		}, "refused", "refused", "may all"},
+		"no users": {func(*millrace.Config) {}, "may all", "may all", ""},
 	} {
 		t.Run(name, func(t *testing.T) {
 			cfg, saved := config(t), bytes.Buffer{}
@@ -198,7 +200,7 @@ func TestRestoredUsersDoNotReturnWhenTheSettingIsRemoved(t *testing.T) {
 	restored.Access.Users = writePasswordFile(t, cfg.Access.Users, "anna")
 	withRunningNode(t, restored, func(*adminRig, *millrace.Node) {})
 	restored.Access.Users, restored.Access.JWT.Secret = "", millrace.Secret(strings.Repeat("s", 32))
-	restored.Node.RunWithout = []string{"access.users"}
+	restored.Node.RunWithout, restored.Access.JWT.Audience = []string{"access.users"}, "any"
 	withRunningNode(t, restored, func(r *adminRig, _ *millrace.Node) {
 		if got := loginOutcome(r, "bob", "sesame"); got != "refused" {
 			t.Errorf("the removed user %s", got)
@@ -208,7 +210,9 @@ func TestRestoredUsersDoNotReturnWhenTheSettingIsRemoved(t *testing.T) {
 
 func TestRestoredClusterHasNoUnappliedSettings(t *testing.T) {
 	for name, set := range map[string]func(c *millrace.Config){
-		"tokens": func(c *millrace.Config) { c.Access.JWT.Secret = millrace.Secret(strings.Repeat("s", 32)) },
+		"tokens": func(c *millrace.Config) {
+			c.Access.JWT.Secret, c.Access.JWT.Audience = millrace.Secret(strings.Repeat("s", 32)), "any"
+		},
 		"users": func(c *millrace.Config) {
 			c.Access.Users, c.Limits.MaxQueuedMessages = writePasswordFile(t, filepath.Join(t.TempDir(), "passwd"), "bob"), 77
 		},

@@ -163,5 +163,5 @@ func (q *Sequence) listFileSettings() []string {
 	if q.StartsBare {
 		return nil
 	}
-	return []string{"access.anonymous=true", fmt.Sprintf("access.jwt.secret=${env:%s}", secretVariable)}
+	return []string{"access.anonymous=true", "access.jwt.audience=mqtt", fmt.Sprintf("access.jwt.secret=${env:%s}", secretVariable)}
 }
