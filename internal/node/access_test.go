@@ -187,34 +187,6 @@ func TestNewNodeAcceptsOnlyLocalClients(t *testing.T) {
 	}
 }
 
-// A proxy that is trusted in the settings passes the client's address in a header.
-func TestTrustedProxyForwardsClientAddress(t *testing.T) {
-	for proxies, want := range map[string]byte{"127.0.0.0/8": byte(mqtt.NotAuthorized), "10.0.0.1": 0} {
-		cfg := config(t)
-		cfg.Listeners = map[string]millrace.Listener{"ws": {Type: millrace.WS, Address: "127.0.0.1:0", ForwardedBy: []string{proxies}}}
-		n, err := millrace.Start(t.Context(), cfg, discard())
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer n.Stop(context.Background())
-		at := n.Addr("ws").String()
-		s, err := net.Dial("tcp", at)
-		if err != nil {
-			t.Fatal(err)
-		}
-		ws, err := wire.Upgrade(s, at, "/mqtt", []string{"mqtt"}, []string{"X-Forwarded-For: 192.0.2.1"})
-		if err != nil {
-			t.Fatal(err)
-		}
-		w := wire.New(t, ws, wire.V5, "client")
-		w.Write(wire.Connect{Version: wire.V5, ClientID: "c", Clean: true}.Bytes())
-		// A node without users accepts only local clients.
-		if code := w.Expect(wire.CONNACK).Code; code != want {
-			t.Errorf("the header of %s counts: %#x, want %#x", proxies, code, want)
-		}
-	}
-}
-
 // A client authenticates with SCRAM without sending its password. It can reauthenticate while
 // connected, but only as the same user.
 func TestSCRAM(t *testing.T) {

@@ -61,7 +61,7 @@ func (u *upgradeHandler) Data(t *Turn, b []byte) (int, error) {
 	if status, reason := u.cfg.check(&req); status != 0 {
 		return 0, u.refuse(t, status, reason)
 	}
-	if from := u.cfg.forwardedClient(&req, u.c.RemoteAddr()); from != nil {
+	if from := u.cfg.clientAddress(&req, u.c.RemoteAddr()); from != nil {
 		u.c.extend().remote = &from
 	}
 	u.acceptUpgrade(t, req.key)

@@ -23,6 +23,7 @@ type upgradeRequest struct {
 	keys, wsVersions, origins int // number of occurrences of each header
 	upgrade, connection, mqtt bool
 	body                      bool // the headers announce a request body
+	proxied                   bool // a header shows that a proxy has forwarded the request
 }
 
 var errRequest = errors.New("netpoll: malformed HTTP request")
@@ -90,7 +91,10 @@ func (r *upgradeRequest) recordHeaderField(name, value []byte) {
 		r.origin = value
 		r.origins++
 	case equalFold(name, "X-Forwarded-For"):
-		r.forwarded = value
+		r.forwarded, r.proxied = value, true
+	case equalFold(name, "Forwarded"), equalFold(name, "Via"), equalFold(name, "X-Real-IP"),
+		equalFold(name, "X-Forwarded-Host"), equalFold(name, "X-Forwarded-Proto"):
+		r.proxied = true
 	case equalFold(name, "Content-Length"):
 		r.body = r.body || string(value) != "0"
 	case equalFold(name, "Transfer-Encoding"):
