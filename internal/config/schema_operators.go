@@ -22,6 +22,9 @@ type Admin struct {
 	// Bearer token with the read-only viewer role. Unset: no viewer token.
 	ViewerToken Secret `yaml:"viewer_token" reload:"yes"`
 
+	// Bearer token that grants access only to /metrics, for Prometheus. Unset: no metrics token.
+	MetricsToken Secret `yaml:"metrics_token"`
+
 	// Whether /metrics is served without authentication, for Prometheus scrapers that have no
 	// token. The metrics reveal the names of listeners, queues and connectors.
 	PublicMetrics bool `yaml:"public_metrics"`

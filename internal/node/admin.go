@@ -29,7 +29,7 @@ func (n *Node) openAdmin(cfg *config.Config, listen func(network, address string
 
 func (n *Node) adminOptions(cfg *config.Config) admin.Options {
 	a := &cfg.Admin
-	o := admin.Options{Address: a.Address, Token: string(a.Token), OperatorToken: string(a.OperatorToken), ViewerToken: string(a.ViewerToken), Pprof: a.Pprof, PublicMetrics: a.PublicMetrics, Ready: n.CheckReady, Log: n.log}
+	o := admin.Options{Address: a.Address, Token: string(a.Token), OperatorToken: string(a.OperatorToken), ViewerToken: string(a.ViewerToken), Pprof: a.Pprof, PublicMetrics: a.PublicMetrics, MetricsToken: string(a.MetricsToken), Ready: n.CheckReady, Log: n.log}
 	if a.TLS.Cert != "" {
 		o.TLS = &listener.TLS{CertFile: a.TLS.Cert, KeyFile: a.TLS.Key}
 	}

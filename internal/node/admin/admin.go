@@ -50,6 +50,8 @@ type Options struct {
 	// SignOn enables single sign-on with an OpenID Connect provider. It may be nil.
 	SignOn        *SingleSignOn
 	PublicMetrics bool // serve /metrics without authentication
+	// MetricsToken grants access only to /metrics. An empty token is disabled.
+	MetricsToken string
 	// Metrics serves /metrics. It is nil while the node is starting. In that state the API responds
 	// with status 503, until Serve is called with complete options.
 	Metrics http.Handler

@@ -234,3 +234,16 @@ func TestAddressInUse(t *testing.T) {
 		t.Error("listened twice")
 	}
 }
+
+// A scraper's token must not read messages, as a viewer's token can.
+func TestMetricsTokenOpensOnlyMetrics(t *testing.T) {
+	base := start(t, Options{Token: "t0ken", MetricsToken: "scr4per"})
+	for path, want := range map[string]int{"/metrics": 200, "/api/v1/me": 401, "/api/v1/queues": 401} {
+		if code, text := call(t, "GET", base+path, "scr4per", ""); code != want {
+			t.Errorf("%s: %d %s", path, code, text)
+		}
+	}
+	if code, _ := call(t, "GET", base+"/metrics", "", ""); code != 401 {
+		t.Errorf("/metrics without a token: %d", code)
+	}
+}

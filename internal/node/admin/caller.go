@@ -144,10 +144,17 @@ func (o *Options) applyLogin(ctx context.Context, c *caller, token string, in *l
 // prevent guessing.
 func (o *Options) authenticateToken(ctx context.Context, c *caller, given string) error {
 	from, held := fairshare.Origin(c.address()), false
+	var metricsToken string
+	if c.path == "/metrics" {
+		metricsToken = o.MetricsToken
+	}
 	for _, t := range []struct {
 		token, name string
 		role        Role
-	}{{o.Token, "admin.token", Admin}, {o.OperatorToken, "admin.operator_token", Operator}, {o.ViewerToken, "admin.viewer_token", Viewer}} {
+	}{
+		{o.Token, "admin.token", Admin}, {o.OperatorToken, "admin.operator_token", Operator},
+		{o.ViewerToken, "admin.viewer_token", Viewer}, {metricsToken, "admin.metrics_token", Viewer},
+	} {
 		try := o.guesses.Attempt(from, t.name, []byte(given))
 		switch {
 		case t.token == "":
