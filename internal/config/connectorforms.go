@@ -80,7 +80,7 @@ var (
 		name: KindPostgres, label: "PostgreSQL", help: "Insert messages as table rows, exactly once.",
 		unused: []string{"exactly_once"},
 		essential: []essentialField{
-			{key: "url", example: "postgres://db.example.com:5432/iot", help: "The host, port and database."},
+			{key: "url", example: "postgres://db.example.com:5432/iot?sslmode=verify-full", help: "The host, port and database. A remote host needs sslmode."},
 			{key: "out", example: "sensors/# -> messages", help: "The connector creates a missing table.", parts: []string{localFilter, "Table"}},
 			{key: "username"}, {key: "password_file"},
 		},

@@ -1,8 +1,13 @@
 package config
 
 import (
+	"errors"
 	"fmt"
+	"maps"
 	"net/url"
+	"slices"
+
+	"github.com/millrace-mq/millrace/internal/platform/pgurl"
 )
 
 // Values of Connector.Format.
@@ -25,6 +30,26 @@ func (c *Connector) checkPostgres(ps *errorCollector, key string) {
 	if mode := u.Query().Get("sslmode"); c.TLS != (ConnectorTLS{}) && mode != "" && mode != "verify-full" {
 		ps.add(key+".tls", "the 'tls' section always enables server certificate verification, which conflicts with sslmode="+mode+" in the URL; remove one of the two")
 	}
+}
+
+// CheckDatabaseTLS returns an error for each remote PostgreSQL server whose settings do not state
+// whether TLS is verified. c holds the settings of next. A cluster must be able to run on its
+// stored settings in order to change them, so there it checks only what differs from current.
+func (c *Config) CheckDatabaseTLS(current, next Document) error {
+	urls := map[string]URL{FeaturePostgreSQL: c.Access.PostgreSQL.URL}
+	for name, k := range c.Connectors {
+		if k.TLS == (ConnectorTLS{}) {
+			urls[ConnectorFeature(name)] = k.URL
+		}
+	}
+	var errs []error
+	for _, feature := range slices.Sorted(maps.Keys(urls)) {
+		if pgurl.OmitsSSLMode(string(urls[feature])) && (c.Cluster.Address == "" || current.ChangesFeature(next, feature)) {
+			errs = append(errs, fmt.Errorf("%s.url: the URL of a remote PostgreSQL server must state whether TLS is verified; add the parameter "+
+				`sslmode=verify-full, or sslmode=prefer for optional TLS without verification. See "sslmode" in CHANGELOG.md`, feature))
+		}
+	}
+	return errors.Join(errs...)
 }
 
 // checkFormat validates the format setting, and the parts of the URL that it depends on.

@@ -35,7 +35,7 @@ func findUnavailable(cfg *config.Config) map[string]error {
 // checkChange returns an error unless this node can change from the current cluster settings to the
 // next ones. cfg holds the next settings, with their references resolved on this node.
 func checkChange(current, next config.Document, cfg *config.Config) error {
-	errs, unavailable := []error{checkClusterSettings(cfg)}, findUnavailable(cfg)
+	errs, unavailable := []error{checkClusterSettings(cfg), cfg.CheckDatabaseTLS(current, next)}, findUnavailable(cfg)
 	for _, feature := range slices.Sorted(maps.Keys(unavailable)) {
 		if current.ChangesFeature(next, feature) {
 			errs = append(errs, unavailable[feature])

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io/fs"
 	"maps"
+	"net/netip"
 	"net/url"
 	"os/user"
 	"slices"
@@ -53,6 +54,32 @@ func ListFiles(text string) (files []string) {
 		files = append(files, slices.DeleteFunc(query[key], func(name string) bool { return key == "sslrootcert" && name == "system" })...)
 	}
 	return files
+}
+
+// OmitsSSLMode reports whether a valid URL names a remote host and leaves its TLS to the default,
+// which verifies nothing and falls back to plaintext. It reads no files.
+func OmitsSSLMode(text string) bool {
+	u, query, err := split(text)
+	// With sslrootcert=system, the driver verifies the server.
+	if err != nil || query.Get("sslmode") != "" || query.Get("sslrootcert") == "system" {
+		return false
+	}
+	hosts := u.Host
+	if query.Has("host") {
+		hosts = strings.Join(query["host"], ",")
+	}
+	return slices.ContainsFunc(strings.Split(hosts, ","), isRemote)
+}
+
+// isRemote reports whether a host, with an optional port, is neither a loopback address nor the
+// directory of a Unix socket.
+func isRemote(host string) bool {
+	if address, err := netip.ParseAddr(host); err == nil {
+		return !address.IsLoopback()
+	}
+	name := (&url.URL{Host: host}).Hostname()
+	address, _ := netip.ParseAddr(name) // a name gives the zero address, which is not loopback
+	return name != "" && !strings.HasPrefix(host, "/") && !strings.EqualFold(name, "localhost") && !address.IsLoopback()
 }
 
 // Parse returns the driver's configuration for a URL, and reads the files of ListFiles. Its errors

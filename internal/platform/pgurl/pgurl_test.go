@@ -44,3 +44,18 @@ func TestOnlyListedFilesAreRead(t *testing.T) {
 		t.Errorf("got %q", got)
 	}
 }
+
+func TestOmitsSSLMode(t *testing.T) {
+	for text, want := range map[string]bool{
+		"postgres://db/iot": true, "postgresql://u:p@10.0.0.7:5433/iot": true, "postgres://localhost,db/iot": true,
+		"postgres://localhost/iot?host=db": true, "postgres:///iot?host=/run,db": true, "postgres://db?sslmode=": true,
+		"postgres://db?sslrootcert=/ca.pem": true, "postgres://localhost.example.com": true, "postgres://[2001:db8::1]": true,
+		"postgres://db?sslmode=verify-full": false, "postgres://db?sslmode=prefer": false, "postgres://db?sslrootcert=system": false,
+		"postgres://localhost/iot": false, "postgres://127.0.0.1:1,127.0.0.2:2/iot": false, "postgres://[::1]:5432": false,
+		"postgres:///iot?host=::1": false, "postgres:///iot?host=/run": false, "${env:DB_URL}": false, "": false,
+	} {
+		if got := OmitsSSLMode(text); got != want {
+			t.Errorf("%s: %v, want %v", text, got, want)
+		}
+	}
+}
