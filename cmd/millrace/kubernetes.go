@@ -16,6 +16,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/millrace-mq/millrace/internal/access/users"
 	"github.com/millrace-mq/millrace/internal/cluster/mesh"
 )
 
@@ -26,7 +27,7 @@ func kubernetesCommand() *cobra.Command {
 	var account, scheme string
 	c := &cobra.Command{
 		Use: "kubernetes NAME", Hidden: true, Args: argRange(1, 1),
-		Short: "Helm hook: create the cluster Secret and remove nodes before a scale-down",
+		Short: "Helm hook: create the Secrets, check an upgrade, and remove nodes before a scale-down",
 		RunE: func(c *cobra.Command, args []string) error {
 			ctx, stop := interruptible(c)
 			defer stop()
@@ -40,6 +41,8 @@ func kubernetesCommand() *cobra.Command {
 		},
 	}
 	c.Flags().StringVar(&o.secret, "secret", "", "`name` of the Secret to create if it does not exist")
+	c.Flags().StringVar(&o.credentials, "credentials", "", "`name` of the Secret with a user and a metrics token, to create if it does not exist")
+	c.Flags().StringSliceVar(&o.defaulted, "defaulted", nil, "Helm `values` about access that the operator has not set")
 	c.Flags().StringVar(&scheme, "scheme", "http", "URL scheme of the nodes' admin API: http or https")
 	c.Flags().IntVar(&o.replicas, "replicas", 0, "desired number of nodes")
 	c.Flags().StringVar(&account, "account", "/var/run/secrets/kubernetes.io/serviceaccount", "`directory` with the service account credentials")
@@ -49,26 +52,32 @@ func kubernetesCommand() *cobra.Command {
 // kubernetesSetupJob is one run of the Job that prepares a cluster in Kubernetes.
 type kubernetesSetupJob struct {
 	name, secret string
+	credentials  string   // name of the Secret for clients and scrapers, or "" for none
+	defaulted    []string // see checkDefaults
 	replicas     int
 	admin        adminCommand // admin API client for node 0, which a scale-down keeps
 }
 
 func (j *kubernetesSetupJob) run(api *kubernetesAPI) error {
-	token, err := j.ensureSecret(api)
+	var running statefulSet
+	err := api.do(j.admin.ctx, http.MethodGet, "/apis/apps/v1", "statefulsets/"+j.name, nil, &running)
+	if err == nil {
+		err = j.checkDefaults(api, &running)
+	} else if errors.Is(err, fs.ErrNotExist) { // first install: no StatefulSet yet
+		err = nil
+	}
 	if err != nil {
-		return fmt.Errorf("secret %s: %w", j.secret, err)
-	}
-	var set struct {
-		Spec struct{ Replicas int }
-	}
-	switch err := api.do(j.admin.ctx, http.MethodGet, "/apis/apps/v1", "statefulsets/"+j.name, nil, &set); {
-	case errors.Is(err, fs.ErrNotExist): // first install: no StatefulSet yet
-		return nil
-	case err != nil:
 		return err
 	}
-	j.admin.token = token
-	for i := set.Spec.Replicas - 1; i >= j.replicas; i-- {
+	secret, err := j.ensureSecret(api, j.secret, generateNodeSecret)
+	if err == nil && j.credentials != "" {
+		_, err = j.ensureSecret(api, j.credentials, generateCredentials)
+	}
+	if err != nil {
+		return err
+	}
+	j.admin.token = string(secret["admin-token"])
+	for i := running.Spec.Replicas - 1; i >= j.replicas; i-- {
 		if err := j.decommission(api, fmt.Sprintf("%s-%d", j.name, i)); err != nil {
 			return err
 		}
@@ -76,33 +85,54 @@ func (j *kubernetesSetupJob) run(api *kubernetesAPI) error {
 	return nil
 }
 
-// ensureSecret creates the Secret if it does not exist, and returns its admin token.
-func (j *kubernetesSetupJob) ensureSecret(api *kubernetesAPI) (token string, err error) {
-	type secret struct {
-		Metadata map[string]any    `json:"metadata"`
-		Data     map[string][]byte `json:"data"`
+// secretData is the content of a Secret, by key.
+type secretData map[string][]byte
+
+// ensureSecret creates a Secret if it does not exist, and returns its content.
+func (j *kubernetesSetupJob) ensureSecret(api *kubernetesAPI, name string, generate func() (secretData, error)) (secretData, error) {
+	var s struct {
+		Metadata map[string]any `json:"metadata"`
+		Data     secretData     `json:"data"`
 	}
-	var s secret
-	err = api.do(j.admin.ctx, http.MethodGet, "/api/v1", "secrets/"+j.secret, nil, &s)
+	err := api.do(j.admin.ctx, http.MethodGet, "/api/v1", "secrets/"+name, nil, &s)
 	if !errors.Is(err, fs.ErrNotExist) {
-		return string(s.Data["admin-token"]), err
+		return s.Data, err
 	}
+	s.Metadata = map[string]any{"name": name}
+	if s.Data, err = generate(); err == nil {
+		err = api.do(j.admin.ctx, http.MethodPost, "/api/v1", "secrets", &s, nil)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("secret %s: %w", name, err)
+	}
+	fmt.Fprintf(j.admin.out, "created secret %s\n", name)
+	return s.Data, nil
+}
+
+// generateNodeSecret returns an admin token and the certificates for TLS between nodes.
+func generateNodeSecret() (secretData, error) {
 	dir, err := os.MkdirTemp("", "millrace-")
 	if err != nil {
-		return "", err
+		return nil, err
 	}
 	defer func() { _ = os.RemoveAll(dir) }()
 	if err := mesh.MakeCertificates(dir, time.Now()); err != nil {
-		return "", err
+		return nil, err
 	}
-	s = secret{map[string]any{"name": j.secret}, map[string][]byte{"admin-token": []byte(rand.Text())}}
+	data := secretData{"admin-token": []byte(rand.Text())}
 	for _, name := range []string{mesh.FileCA, mesh.FileCert, mesh.FileKey} {
-		if s.Data[name], err = os.ReadFile(filepath.Join(dir, name)); err != nil {
-			return "", err
+		if data[name], err = os.ReadFile(filepath.Join(dir, name)); err != nil {
+			return nil, err
 		}
 	}
-	fmt.Fprintf(j.admin.out, "created secret %s\n", j.secret)
-	return string(s.Data["admin-token"]), api.do(j.admin.ctx, http.MethodPost, "/api/v1", "secrets", &s, nil)
+	return data, nil
+}
+
+// generateCredentials returns a password, the password file for it, and a token for /metrics. They
+// have their own Secret, so that its readers do not get the admin token.
+func generateCredentials() (secretData, error) {
+	password := []byte(users.GeneratePassword())
+	return secretData{"password": password, "users": fmt.Appendln(nil, newFirstUser(password)), "metrics-token": []byte(rand.Text())}, nil
 }
 
 // decommission removes a node from the cluster after its replicas have moved to other nodes. It

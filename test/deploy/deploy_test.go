@@ -32,47 +32,68 @@ func check(t *testing.T, env []string, args ...string) {
 	}
 }
 
-// certificates creates the certificates for a cluster and returns their directory.
-func certificates(t *testing.T) string {
+// millrace runs the binary and returns its output.
+func millrace(t *testing.T, args ...string) string {
 	t.Helper()
 	binary, err := process.Binary()
 	if err != nil {
 		t.Fatal(err)
 	}
-	dir := filepath.Join(t.TempDir(), "certs")
-	if text, err := exec.Command(binary, "cluster", "init", dir).CombinedOutput(); err != nil {
+	text, err := exec.Command(binary, args...).CombinedOutput()
+	if err != nil {
 		t.Fatalf("%v: %s", err, text)
 	}
-	return dir
+	return string(text)
 }
 
-// Each service in the Compose file has valid settings.
-func TestCompose(t *testing.T) {
+// composeUp runs the one-time services of the Compose file. It returns the variables of each
+// node, and the password that the file's instructions print.
+func composeUp(t *testing.T) (nodes [][]string, password string) {
+	t.Helper()
 	text, err := os.ReadFile("../../deploy/compose.yaml")
 	if err != nil {
 		t.Fatal(err)
 	}
 	var file struct {
 		Services map[string]struct {
-			Environment map[string]string
+			Environment         map[string]string
+			Entrypoint, Command []string
 		}
 	}
 	if err := yaml.Unmarshal(text, &file); err != nil {
 		t.Fatal(err)
 	}
-	certs, nodes := certificates(t), 0
+	dir := t.TempDir()
+	local := strings.NewReplacer("/data", dir, "/certificates", dir, "/credentials", dir)
+	run := func(args ...string) string {
+		return millrace(t, strings.Split(local.Replace(strings.Join(args, "\n")), "\n")...)
+	}
+	firstUser := file.Services["first-user"].Entrypoint[1:]
+	run(file.Services["certificates"].Command...)
+	password = strings.TrimSpace(run(append(firstUser, "--print")...))
+	if log := run(firstUser...); strings.Contains(log, password) {
+		t.Errorf("the log has the password: %s", log)
+	}
 	for _, name := range slices.Sorted(maps.Keys(file.Services)) {
 		var env []string
 		for k, v := range file.Services[name].Environment {
-			env = append(env, k+"="+strings.Replace(v, "/certificates/certs", certs, 1))
+			env = append(env, k+"="+local.Replace(v))
 		}
 		if len(env) > 0 {
-			nodes++
-			check(t, env)
+			nodes = append(nodes, env)
 		}
 	}
-	if nodes != 3 {
-		t.Errorf("%d nodes", nodes)
+	return nodes, password
+}
+
+// Each service in the Compose file has valid settings.
+func TestCompose(t *testing.T) {
+	nodes, _ := composeUp(t)
+	for _, env := range nodes {
+		check(t, env)
+	}
+	if len(nodes) != 3 {
+		t.Errorf("%d nodes", len(nodes))
 	}
 }
 

@@ -2,6 +2,7 @@ package kubernetes
 
 import (
 	"bytes"
+	"encoding/base64"
 	"flag"
 	"os"
 	"os/exec"
@@ -25,22 +26,32 @@ const (
 )
 
 // machine is a Kubernetes cluster with the chart installed.
-type machine struct{ t *testing.T }
+type machine struct {
+	t     *testing.T
+	login string // "USER:PASSWORD@" for the clients' URL, or "" for anonymous clients
+}
 
-// TestKubernetes performs common operator tasks on the chart, in a namespace with the strictest pod
-// security rules. Clients publish throughout, and no acknowledged message may be lost.
+// TestKubernetes runs the chart in a namespace with the strictest pod security rules. Clients
+// publish throughout, and no acknowledged message may be lost.
 func TestKubernetes(t *testing.T) {
 	if !*whole {
 		t.Skip("make kubernetes runs it")
 	}
-	m := &machine{t}
+	m := &machine{t: t}
 	m.up()
 	m.kubectl("label", "namespace", "default", "pod-security.kubernetes.io/enforce=restricted")
+	t.Run("upgrade", testUpgradeOfOpenRelease)
+	t.Run("operations", testOperations)
+}
+
+// testOperations performs common operator tasks on a new release.
+func testOperations(t *testing.T) {
+	m := &machine{t: t}
 	began := time.Now()
-	m.helm("install", "--set", "config.queues.auto_create=true,config.queues.defaults.partitions=12")
+	m.helm("install", "--set", "config.queues.defaults.partitions=12")
 	t.Logf("installed in %.0f s", time.Since(began).Seconds())
 	m.millrace("cluster", "rebalance", token)
-	m.run("in", "curl", "-sf", "-o", "/dev/null", "http://"+m.kubectl("get", "pod", "broker-millrace-0", "-o", "jsonpath={.status.podIP}")+":18083/metrics")
+	m.checkClosed()
 
 	if waited := m.step("upgrade", func() { m.helm("upgrade", "--reuse-values", "--set", "image.tag=new") }); waited > *pause {
 		t.Errorf("a message waited %v for its acknowledgement, -pause is %v", waited, *pause)
@@ -84,6 +95,38 @@ func TestKubernetes(t *testing.T) {
 	began = time.Now()
 	m.restore()
 	t.Logf("restored in %.0f s, with the backup", time.Since(began).Seconds())
+}
+
+// checkClosed checks that clients and scrapers need the generated credentials. The clients use them
+// from then on.
+func (m *machine) checkClosed() {
+	m.t.Helper()
+	binary, _ := process.Binary()
+	if out, err := m.command("node", "1", binary, "pub", "-b", m.url(), "a", "b").CombinedOutput(); err == nil || !bytes.Contains(out, []byte("0x87")) {
+		m.t.Errorf("an anonymous client is not refused: %v: %s", err, out)
+	}
+	m.login = "millrace-client:" + m.credential("password") + "@"
+	m.run("node", "1", binary, "pub", "-b", m.url(), "a", "b")
+	if without, with := m.scrape(), m.scrape("--oauth2-bearer", m.credential("metrics-token")); without != "401" || with != "200" {
+		m.t.Errorf("/metrics responds with %s without the token, and %s with it", without, with)
+	}
+}
+
+// credential returns a value of the Secret for clients and scrapers.
+func (m *machine) credential(key string) string {
+	m.t.Helper()
+	value, err := base64.StdEncoding.DecodeString(m.kubectl("get", "secret", "broker-millrace-credentials", "-o", "jsonpath={.data."+key+"}"))
+	if err != nil {
+		m.t.Fatal(err)
+	}
+	return string(value)
+}
+
+// scrape returns the HTTP status of the first node's /metrics. args are passed to curl.
+func (m *machine) scrape(args ...string) string {
+	m.t.Helper()
+	url := "http://" + m.kubectl("get", "pod", "broker-millrace-0", "-o", "jsonpath={.status.podIP}") + ":18083/metrics"
+	return m.run(append([]string{"in", "curl", "-s", "-o", "/dev/null", "-w", "%{http_code}", url}, args...)...)
 }
 
 // step runs do under load and returns the longest time that a publisher waited.
@@ -139,15 +182,20 @@ func (m *machine) up() {
 		}
 	})
 	m.run("up")
-	dir := m.t.TempDir()
-	idle := filepath.Join(dir, "pause")
+	idle := filepath.Join(m.t.TempDir(), "pause")
 	m.local("build", "-o", idle, "./pause")
 	for tag, program := range map[string]string{"millrace:dev": binary, "millrace:new": binary, "pause:1": idle} {
-		file := filepath.Join(dir, tag)
-		m.local("run", "../../tools/image", "-binary", program, "-tag", tag, "-o", file)
-		m.run("load", file)
-		_ = os.Remove(file)
+		m.loadImage(tag, program)
 	}
+}
+
+// loadImage puts an image with one program on all nodes.
+func (m *machine) loadImage(tag, program string) {
+	m.t.Helper()
+	file := filepath.Join(m.t.TempDir(), "image.tar")
+	m.local("run", "../../tools/image", "-binary", program, "-tag", tag, "-o", file)
+	m.run("load", file)
+	_ = os.Remove(file)
 }
 
 // helm installs or upgrades the chart and waits until it is ready.
@@ -183,7 +231,7 @@ func (m *machine) millrace(args ...string) string {
 // url returns the URL that clients connect to.
 func (m *machine) url() string {
 	m.t.Helper()
-	return process.URL(m.kubectl("get", "service", "broker-millrace", "-o", "jsonpath={.spec.clusterIP}") + ":1883")
+	return process.URL(m.login + m.kubectl("get", "service", "broker-millrace", "-o", "jsonpath={.spec.clusterIP}") + ":1883")
 }
 
 func (m *machine) run(args ...string) string {

@@ -18,15 +18,17 @@ config:
     # drain_timeout. Keep drain_timeout below 50s, because Kubernetes kills the pod after 60 seconds.
     drain_rate: 1000
     drain_timeout: 45s
-  access:
-    # Accept any client that can reach the Service, without authentication. To add users and ACL rules, see
-    # docs/security/authentication.md.
-    anonymous: "true"
 
-# Run a Job before each install, upgrade and rollback (with Helm or Argo CD). The Job creates the Secret
-# RELEASE-millrace if it does not exist. Before a scale-down, it moves replicas off the nodes that will be
-# removed. It has permission to read and create Secrets and to delete the volume claims of removed nodes. If
-# you disable it, do both steps manually (see docs/get-started/kubernetes.md).
+# Whether to add the user millrace-client, with a generated password in the Secret RELEASE-millrace-credentials.
+# It has no effect if config.access.users names your own password file. auto is true, but stops the upgrade of a
+# release that has no such user.
+generateUser: auto
+
+# Run a Job before each install, upgrade and rollback (with Helm or Argo CD). The Job creates the Secrets
+# RELEASE-millrace and RELEASE-millrace-credentials if they do not exist. It stops an upgrade whose defaults would
+# lock out clients. Before a scale-down, it moves replicas off the nodes that will be removed. It has permission
+# to read and create Secrets and to delete the volume claims of removed nodes. If you disable it, do these steps
+# manually (see docs/get-started/kubernetes.md).
 prepare: true
 # In a cluster, run a Job after each upgrade and rollback that applies the cluster settings in config. It replaces changes
 # that were made with `millrace config set` or the dashboard. A rollback applies only settings that need no confirmation.
@@ -63,8 +65,18 @@ persistence:
   # replicas.
   storageClass: ""
 
-# Add Prometheus scrape annotations to the pods, and serve metrics without the admin token.
+# Let Prometheus read /metrics without the admin token.
 metrics: true
+# false: /metrics needs the metrics-token of the Secret RELEASE-millrace-credentials. true: it needs no token, and
+# the pods get Prometheus scrape annotations. auto is false, but stops the upgrade of a release with public metrics.
+publicMetrics: auto
+# A PodMonitor that has the token. It is created only if the cluster has the Prometheus Operator.
+podMonitor:
+  enabled: true
+  # Labels that your Prometheus selects PodMonitors by. Example: {release: kube-prometheus-stack}
+  labels: {}
+  # How Prometheus verifies the certificate in config.admin.tls.
+  tlsConfig: {}
 
 # Create a NetworkPolicy that allows only Millrace pods to reach the cluster port.
 networkPolicy: true

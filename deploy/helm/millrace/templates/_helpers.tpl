@@ -6,6 +6,36 @@
 {{ .Values.existingSecret | default (include "millrace.name" .) }}
 {{- end }}
 
+{{- define "millrace.credentials" -}}
+{{ include "millrace.name" . }}-credentials
+{{- end }}
+
+{{- /*
+The following conditions are "true" or empty. With --reuse-values, a release that predates generateUser and
+publicMetrics has neither value. It keeps its behavior: no generated user, and public metrics.
+*/ -}}
+{{- define "millrace.hasUser" -}}
+{{ if and (has (toString .Values.generateUser) (list "auto" "true")) (not (dig "access" "users" "" .Values.config)) }}true{{ end }}
+{{- end }}
+{{- define "millrace.hasPublicMetrics" -}}
+{{ if and .Values.metrics (or (not (hasKey .Values "publicMetrics")) (eq (toString .Values.publicMetrics) "true")) }}true{{ end }}
+{{- end }}
+{{- define "millrace.hasMetricsToken" -}}
+{{ if and .Values.metrics (not (include "millrace.hasPublicMetrics" .)) }}true{{ end }}
+{{- end }}
+{{- define "millrace.hasCredentials" -}}
+{{ or (include "millrace.hasUser" .) (include "millrace.hasMetricsToken" .) }}
+{{- end }}
+
+{{- /* The values about access that the operator has not set, separated by commas. */ -}}
+{{- define "millrace.defaulted" -}}
+{{- $values := list -}}
+{{- if not (dig "access" "anonymous" "" .Values.config | toString) }}{{ $values = append $values "config.access.anonymous" }}{{ end -}}
+{{- if and (include "millrace.hasUser" .) (eq (toString .Values.generateUser) "auto") }}{{ $values = append $values "generateUser" }}{{ end -}}
+{{- if and .Values.metrics (eq (toString .Values.publicMetrics) "auto") }}{{ $values = append $values "publicMetrics" }}{{ end -}}
+{{ join "," $values }}
+{{- end }}
+
 {{- define "millrace.selector" -}}
 app.kubernetes.io/name: millrace
 app.kubernetes.io/instance: {{ .Release.Name }}
@@ -41,6 +71,9 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 {{- $nodes = append $nodes (printf "%s-%d:7946" $name $i) -}}
 {{- end -}}
 {{- $config = mergeOverwrite (dict "cluster" (dict "join" $nodes)) $config -}}
+{{- end -}}
+{{- if include "millrace.hasUser" . -}}
+{{- $config = mergeOverwrite $config (dict "access" (dict "users" "/etc/millrace-credentials/users")) -}}
 {{- end -}}
 {{ toYaml $config }}
 {{- end }}

@@ -45,12 +45,18 @@ spec:
           volumeMounts:
             - {name: config, mountPath: /etc/millrace}
             - {name: secret, mountPath: /etc/millrace-secret}
+            {{- if include "millrace.hasUser" $ }}
+            - {name: millrace-credentials, mountPath: /etc/millrace-credentials}
+            {{- end }}
             {{- with $.Values.volumeMounts }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
       volumes:
         - {name: config, configMap: {name: {{ $name }}}}
         - {name: secret, secret: {secretName: {{ include "millrace.secret" $ }}, defaultMode: 0440, items: [{key: admin-token, path: admin-token}]}}
+        {{- if include "millrace.hasUser" $ }}
+        - {name: millrace-credentials, secret: {secretName: {{ include "millrace.credentials" $ }}, defaultMode: 0440, items: [{key: users, path: users}]}}
+        {{- end }}
         {{- with $.Values.volumes }}
         {{- toYaml . | nindent 8 }}
         {{- end }}

@@ -16,7 +16,10 @@ spec:
       labels: {{- include "millrace.selector" . | nindent 8 }}
       annotations:
         checksum/config: {{ toYaml .Values.config | sha256sum }}
-        {{- if .Values.metrics }}
+        {{- if include "millrace.hasUser" . }}
+        millrace/generated-user: "true" # restarts the pods when the user is added or removed
+        {{- end }}
+        {{- if include "millrace.hasPublicMetrics" . }}
         prometheus.io/scrape: "true"
         prometheus.io/port: "18083"
         prometheus.io/scheme: {{ include "millrace.scheme" . }}
@@ -46,8 +49,10 @@ spec:
             {{- end }}
             - {name: MILLRACE_ADMIN__ADDRESS, value: ":18083"}
             - {name: MILLRACE_ADMIN__TOKEN_FILE, value: /etc/millrace-secret/admin-token}
-            {{- if .Values.metrics }}
+            {{- if include "millrace.hasPublicMetrics" . }}
             - {name: MILLRACE_ADMIN__PUBLIC_METRICS, value: "true"}
+            {{- else if .Values.metrics }}
+            - {name: MILLRACE_ADMIN__METRICS_TOKEN_FILE, value: /etc/millrace-credentials/metrics-token}
             {{- end }}
             {{- if gt (int .Values.replicas) 1 }}
             - {name: MILLRACE_CLUSTER__ADDRESS, value: ":7946"}
@@ -74,12 +79,18 @@ spec:
             - {name: data, mountPath: /data}
             - {name: config, mountPath: /etc/millrace}
             - {name: secret, mountPath: /etc/millrace-secret}
+            {{- if include "millrace.hasCredentials" . }}
+            - {name: millrace-credentials, mountPath: /etc/millrace-credentials}
+            {{- end }}
             {{- with .Values.volumeMounts }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
       volumes:
         - {name: config, configMap: {name: {{ $name }}}}
         - {name: secret, secret: {secretName: {{ include "millrace.secret" . }}, defaultMode: 0440}}
+        {{- if include "millrace.hasCredentials" . }}
+        - {name: millrace-credentials, secret: {secretName: {{ include "millrace.credentials" . }}, defaultMode: 0440}}
+        {{- end }}
         {{- if not .Values.persistence.enabled }}
         - {name: data, emptyDir: {}}
         {{- end }}
