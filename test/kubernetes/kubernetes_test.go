@@ -56,8 +56,8 @@ func testOperations(t *testing.T) {
 	if waited := m.step("upgrade", func() { m.helm("upgrade", "--reuse-values", "--set", "image.tag=new") }); waited > *pause {
 		t.Errorf("a message waited %v for its acknowledgement, -pause is %v", waited, *pause)
 	}
-	const limit = "max_queued_messages: 4321"
-	m.step("new value", func() { m.helm("upgrade", "--reuse-values", "--set", "config.limits.max_queued_messages=4321") })
+	const limit = "max_inflight: 4321"
+	m.step("new value", func() { m.helm("upgrade", "--reuse-values", "--set", "config.limits.max_inflight=4321") })
 	if text := m.millrace("config", "export", token); !strings.Contains(text, limit) {
 		t.Errorf("the upgrade has not applied its value:\n%s", text)
 	}
