@@ -6,14 +6,13 @@ import (
 	"fmt"
 	"io"
 	"reflect"
-	"regexp"
 	"slices"
 	"strings"
 
 	"go.yaml.in/yaml/v4"
 
 	"github.com/millrace-mq/millrace/internal/platform/textfile"
-	"github.com/millrace-mq/millrace/internal/platform/yamltag"
+	"github.com/millrace-mq/millrace/internal/platform/yamlcheck"
 )
 
 // A decoder applies the settings of one YAML document to a Config.
@@ -60,27 +59,7 @@ func (d *decoder) addSyntaxError(err error, text []byte) {
 		lastLine := 1 + bytes.Count(bytes.TrimSuffix(text, []byte("\n")), []byte("\n"))
 		line, reason = min(e.Mark.Line, lastLine), e.Message
 	}
-	d.addAt(settingOrigin{d.source, line}, "", "invalid YAML: "+reason+syntaxHint(reason, text))
-}
-
-var (
-	tabIndent    = regexp.MustCompile(`(?m)^ *\t`)
-	unquotedHash = regexp.MustCompile(`(?m)^[^#\n]*[\[,] *# *[\],]`)
-	unquotedBang = regexp.MustCompile(`(?m)^[ -]*\w+: +!`)
-)
-
-// syntaxHint returns the fix for a common YAML mistake that explains the parser's reason, or "". It
-// searches the whole text, because the parser often reports a different line.
-func syntaxHint(reason string, text []byte) string {
-	switch {
-	case (strings.Contains(reason, "cannot start any token") || strings.Contains(reason, "tab character")) && tabIndent.Match(text):
-		return "; indent with spaces, because YAML does not allow tabs for indentation"
-	case unquotedBang.Match(text):
-		return "; " + yamltag.Reason
-	case (strings.HasPrefix(reason, "did not find expected") || strings.HasPrefix(reason, "found a comment")) && unquotedHash.Match(text):
-		return `; an unquoted # starts a comment, so put the topic filter in quotes, as in ["#"]`
-	}
-	return ""
+	d.addAt(settingOrigin{d.source, line}, "", "invalid YAML: "+reason+yamlcheck.SyntaxHint(reason, text))
 }
 
 func (d *decoder) originOf(n *yaml.Node) settingOrigin { return settingOrigin{d.source, n.Line} }

@@ -8,17 +8,17 @@ import (
 	"go.yaml.in/yaml/v4"
 
 	"github.com/millrace-mq/millrace/internal/platform/errlist"
-	"github.com/millrace-mq/millrace/internal/platform/yamltag"
+	"github.com/millrace-mq/millrace/internal/platform/yamlcheck"
 )
 
 // YAML tags are refused wherever settings are entered. A stored route that has a tag keeps its
 // meaning, which ignores the tag, so that the stored settings still open.
 
-const errTag = yamltag.Reason + `; for a secret, write ${env:NAME} or ${file:PATH} (see "YAML tags" in CHANGELOG.md)`
+const errTag = yamlcheck.TagReason + `; for a secret, write ${env:NAME} or ${file:PATH} (see "YAML tags" in CHANGELOG.md)`
 
 // refuseTags records an error for each tag at and below n, and reports whether there was any.
 func (d *decoder) refuseTags(n *yaml.Node) (found bool) {
-	for _, tagged := range yamltag.Find(n) {
+	for _, tagged := range yamlcheck.FindTags(n) {
 		if !isBinaryContent(n, tagged) {
 			d.addAt(d.originOf(tagged), "", errTag)
 			found = true
@@ -49,7 +49,7 @@ func routesHaveTag(text string) bool {
 		return false
 	}
 	n := document.Content[0]
-	return yamltag.Find(n) != nil || n.Kind == yaml.SequenceNode &&
+	return yamlcheck.FindTags(n) != nil || n.Kind == yaml.SequenceNode &&
 		slices.ContainsFunc(n.Content, func(item *yaml.Node) bool { return routesHaveTag(item.Value) })
 }
 

@@ -28,15 +28,15 @@ var support = []string{"test", "tools"}
 
 // pure lists the packages that do no I/O, start no goroutines and do not read the clock.
 var pure = []string{
-	"internal/cluster/catalog", "internal/store/feature", "internal/store/partition", "internal/access/rules", "internal/protocol/retained", "internal/protocol/session", "internal/protocol/drop", "internal/protocol/tenant", "internal/protocol/presence", "internal/protocol/sparkplug/births", "internal/protocol/message", "internal/platform/wire", "internal/platform/errlist", "internal/platform/yamltag", "topic", "mqtt",
+	"internal/cluster/catalog", "internal/store/feature", "internal/store/partition", "internal/access/rules", "internal/protocol/retained", "internal/protocol/session", "internal/protocol/drop", "internal/protocol/tenant", "internal/protocol/presence", "internal/protocol/sparkplug/births", "internal/protocol/message", "internal/platform/wire", "internal/platform/errlist", "internal/platform/yamlcheck", "topic", "mqtt",
 }
 
 // onlyImports maps a package to the only packages of this module that it may import, regardless of
 // its layer. It keeps reusable packages and MQTT clients independent of the broker.
 var onlyImports = map[string][]string{
-	"internal/config":           {"topic", "internal/platform/pgurl", "internal/platform/secrets", "internal/platform/textfile", "internal/platform/errlist", "internal/platform/yamltag"},
+	"internal/config":           {"topic", "internal/platform/pgurl", "internal/platform/secrets", "internal/platform/textfile", "internal/platform/errlist", "internal/platform/yamlcheck"},
 	"internal/transport/client": {"mqtt"},
-	"internal/cli/bench":        {"mqtt", "internal/cli/screen", "internal/platform/textfile", "internal/platform/errlist", "internal/platform/yamltag"},
+	"internal/cli/bench":        {"mqtt", "internal/cli/screen", "internal/platform/textfile", "internal/platform/errlist", "internal/platform/yamlcheck"},
 	"internal/cli/screen":       {},
 	"test/lint":                 {},
 }

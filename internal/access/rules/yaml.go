@@ -13,7 +13,7 @@ import (
 	"go.yaml.in/yaml/v4"
 
 	"github.com/millrace-mq/millrace/internal/platform/errlist"
-	"github.com/millrace-mq/millrace/internal/platform/yamltag"
+	"github.com/millrace-mq/millrace/internal/platform/yamlcheck"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/topic"
 )
@@ -28,12 +28,12 @@ func ParseYAML(text []byte, name string) (*Set, error) {
 	var doc yaml.Node
 	decoder := yaml.NewDecoder(bytes.NewReader(text))
 	if err := decoder.Decode(&doc); err != nil && err != io.EOF {
-		return nil, syntaxError(name, err)
+		return nil, syntaxError(name, text, err)
 	}
 	p := &yamlParser{name: name}
-	p.refuseFurtherDocuments(decoder)
-	for _, n := range yamltag.Find(&doc) {
-		p.ambiguityf(n, "%s", yamltag.Reason)
+	p.refuseFurtherDocuments(decoder, text)
+	for _, n := range yamlcheck.FindTags(&doc) {
+		p.ambiguityf(n, "%s", yamlcheck.TagReason)
 	}
 	f := ruleFile{groups: map[string][]string{}}
 	if len(doc.Content) > 0 {
@@ -88,13 +88,13 @@ func (p *yamlParser) ambiguityf(n *yaml.Node, format string, a ...any) {
 	p.ambiguities++
 }
 
-func (p *yamlParser) refuseFurtherDocuments(decoder *yaml.Decoder) {
+func (p *yamlParser) refuseFurtherDocuments(decoder *yaml.Decoder, text []byte) {
 	for {
 		var doc yaml.Node
 		if err := decoder.Decode(&doc); err == io.EOF {
 			return
 		} else if err != nil {
-			p.errs = append(p.errs, syntaxError(p.name, err))
+			p.errs = append(p.errs, syntaxError(p.name, text, err))
 			return
 		}
 		if len(doc.Content) > 0 && doc.Content[0].Tag != "!!null" {
@@ -104,9 +104,9 @@ func (p *yamlParser) refuseFurtherDocuments(decoder *yaml.Decoder) {
 }
 
 // syntaxError describes an error of the YAML parser in the named file.
-func syntaxError(name string, err error) error {
+func syntaxError(name string, text []byte, err error) error {
 	if e, ok := errors.AsType[*yaml.LoadError](err); ok && e.Mark.Line > 0 {
-		return fmt.Errorf("%s:%d: invalid YAML: %s", name, e.Mark.Line, e.Message)
+		return fmt.Errorf("%s:%d: invalid YAML: %s%s", name, e.Mark.Line, e.Message, yamlcheck.SyntaxHint(e.Message, text))
 	}
 	return fmt.Errorf("%s: %w", name, err)
 }

@@ -29,3 +29,14 @@ func TestAmbiguousRulesAreRefused(t *testing.T) {
 		t.Error("invalid rules are returned")
 	}
 }
+
+func TestSyntaxErrorsNameTheFix(t *testing.T) {
+	for text, want := range map[string]string{
+		"rules:\n\t- allow: all\n":                  "indent with spaces",
+		"rules:\n  - allow: all\n    topics: [#]\n": "put the topic filter in quotes",
+	} {
+		if _, err := ParseYAML([]byte(text), "f"); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%q: got %v, want %s", text, err, want)
+		}
+	}
+}

@@ -11,7 +11,7 @@ import (
 	"go.yaml.in/yaml/v4"
 
 	"github.com/millrace-mq/millrace/internal/platform/errlist"
-	"github.com/millrace-mq/millrace/internal/platform/yamltag"
+	"github.com/millrace-mq/millrace/internal/platform/yamlcheck"
 )
 
 // ParseScenarios parses one scenario from each YAML document in b. Unknown fields are errors. Every
@@ -28,8 +28,8 @@ func ParseScenarios(file string, b []byte) ([]Scenario, error) {
 		case err != nil:
 			return nil, describeYAMLError(file, err)
 		}
-		if tagged := yamltag.Find(&n); tagged != nil {
-			return nil, fmt.Errorf("%s:%d: %s", file, tagged[0].Line, yamltag.Reason)
+		if tagged := yamlcheck.FindTags(&n); tagged != nil {
+			return nil, fmt.Errorf("%s:%d: %s", file, tagged[0].Line, yamlcheck.TagReason)
 		}
 		var s Scenario
 		if err := strict.Decode(&s); err != nil {
