@@ -104,8 +104,8 @@ var (
 	typeURL    = reflect.TypeFor[URL]()
 )
 
-// readSecretFile returns the content of a file without its trailing line breaks. A blank file is an
-// error.
+// readSecretFile returns the content of a file without its trailing line breaks and blank lines. A
+// blank file is an error.
 func readSecretFile(path string) (string, error) {
 	text, err := textfile.Read(path)
 	if err != nil {
@@ -114,8 +114,10 @@ func readSecretFile(path string) (string, error) {
 	if strings.TrimSpace(string(text)) == "" {
 		return "", fmt.Errorf("%s is empty; write the secret to the file, or remove the reference to it", path)
 	}
-	return strings.TrimRight(string(text), "\r\n"), nil
+	return trailingLines.ReplaceAllString(string(text), ""), nil
 }
+
+var trailingLines = regexp.MustCompile(`[\r\n]\s*$`)
 
 // RegisterSecrets makes package secrets mask the secrets of c. Resolving a reference does so too.
 func (c *Config) RegisterSecrets() {

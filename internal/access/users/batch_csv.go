@@ -32,6 +32,9 @@ func newSheetReader(r io.Reader) (*sheetReader, error) {
 		}
 		start.WriteString(header)
 	}
+	if err := textfile.CheckLineBreaks("input", []byte(start.String())); err != nil {
+		return nil, BatchError{err.Error()}
+	}
 	s := &sheetReader{Reader: csv.NewReader(io.MultiReader(strings.NewReader(start.String()), in))}
 	if i := strings.IndexAny(header, ",;\t"); i >= 0 {
 		s.Comma = rune(header[i])

@@ -127,7 +127,7 @@ func Scenarios() ([]Scenario, error) {
 // FindScenario returns the built-in scenario with the given name. If name ends in .yaml or .yml, it
 // reads the scenario from that file instead.
 func FindScenario(name string) (Scenario, error) {
-	if strings.HasSuffix(name, ".yaml") || strings.HasSuffix(name, ".yml") {
+	if lower := strings.ToLower(name); strings.HasSuffix(lower, ".yaml") || strings.HasSuffix(lower, ".yml") {
 		b, err := textfile.Read(name)
 		if err != nil {
 			return Scenario{}, err

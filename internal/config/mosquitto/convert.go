@@ -63,6 +63,9 @@ func Convert(file string) (*imported.Result, error) {
 
 func (c *converter) readFile(file string, included bool) error {
 	text, err := textfile.Read(file)
+	if err == nil {
+		err = textfile.CheckLineBreaks(file, text)
+	}
 	if err != nil {
 		return err
 	}

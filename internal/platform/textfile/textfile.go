@@ -4,6 +4,7 @@
 package textfile
 
 import (
+	"bytes"
 	"crypto/tls"
 	"fmt"
 	"io"
@@ -65,4 +66,16 @@ func ReadKeyPair(certFile, keyFile string) (tls.Certificate, error) {
 		return tls.Certificate{}, err
 	}
 	return tls.X509KeyPair(cert, key)
+}
+
+// CheckLineBreaks returns an error if a carriage return is followed by more text on its line, as in
+// files from classic Mac OS. A reader that splits at line feeds would take them for one line.
+func CheckLineBreaks(name string, text []byte) error {
+	n := 0
+	for line := range bytes.Lines(text) {
+		if n++; bytes.ContainsRune(bytes.TrimSpace(line), '\r') {
+			return fmt.Errorf("%s:%d: a line ends in a carriage return without a line feed; save the file with LF or CRLF line endings", name, n)
+		}
+	}
+	return nil
 }
