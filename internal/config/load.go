@@ -213,6 +213,10 @@ func (c *Config) set(key, value string, at settingOrigin, ps *errorCollector) {
 		ps.addAt(at, key, errEmptyValue)
 		return
 	}
+	if f.tag.Get("routes") != "" && routesHaveTag(value) {
+		ps.addAt(at, key, errTag)
+		return
+	}
 	if routes, ok := splitRoutes(value); ok && f.tag.Get("routes") != "" {
 		f.value.Set(reflect.ValueOf(routes))
 	} else if err := assign(f.value, value); err != nil {

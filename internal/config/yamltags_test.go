@@ -46,6 +46,11 @@ func TestStoredRouteWithTagOpens(t *testing.T) {
 	if err := stored.CheckRouteTags(stored); err != nil {
 		t.Errorf("an unchanged route is refused: %v", err)
 	}
+	for _, routes := range []string{"{from: a, to: b, where: ! payload.test}", "[{from: a, to: b, where: ! payload.test}]"} {
+		if (Document{}).Set("connectors.a.out", routes) == nil {
+			t.Errorf("%s is accepted as the value of a flag", routes)
+		}
+	}
 	if stored.CheckRouteTags(nil) == nil {
 		t.Error("a new route with a tag is accepted")
 	}

@@ -16,6 +16,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/access/users"
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/config"
+	"github.com/millrace-mq/millrace/internal/platform/textfile"
 	"github.com/millrace-mq/millrace/internal/store/datadir"
 )
 
@@ -37,8 +38,10 @@ type AccessFile struct {
 	Document string
 }
 
-// NewFile returns a file with the given name and content.
+// NewFile returns a file with the given name and content. It removes a byte order mark, and
+// converts UTF-16.
 func NewFile(name, text string) AccessFile {
+	text = textfile.Decode(text)
 	digest := sha256.Sum256([]byte(text))
 	return AccessFile{name, text, catalog.FilePrefix + hex.EncodeToString(digest[:16])}
 }
@@ -169,14 +172,19 @@ func (c Content) CompareInline(key string, contents map[string]string) error {
 		"and to use the copy, move the file away (see \"Exports as configuration files\" in CHANGELOG.md)", key, inline.Name)
 }
 
-// CheckFiles parses the files, except for those that previous has too.
+// CheckFiles parses the files and checks the routes for tags, except for those that previous has
+// too.
 func (c Content) CheckFiles(previous Content) error {
-	return errors.Join(c.checkFile(UsersKey, previous), c.checkFile(RulesKey, previous))
+	return errors.Join(c.checkFile(UsersKey, previous), c.checkFile(RulesKey, previous), c.Settings.CheckRouteTags(previous.Settings))
 }
 
 func (c Content) checkFile(key string, previous Content) (err error) {
-	switch f := c.Files[key]; {
-	case f.Name == "" || f == previous.Files[key]:
+	f := c.Files[key]
+	if f.Name == "" || f == previous.Files[key] {
+		return nil
+	}
+	switch err = textfile.CheckLineBreaks(f.Name, []byte(f.Text)); {
+	case err != nil:
 	case key == UsersKey:
 		err = users.Validate(f.Text, f.Name)
 	default:
