@@ -124,6 +124,7 @@ func (t *accessTestOptions) evaluateFiles(ctx context.Context, usesNode bool) (d
 	if err != nil {
 		return d, err
 	}
+	t.HasUsers = t.Client.User != "" || configuration.Path(conf, configuration.UsersKey) != ""
 	if usesNode {
 		err = t.fetchUser(ctx)
 	} else {

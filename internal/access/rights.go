@@ -12,7 +12,23 @@ import (
 
 // Rules holds the node's current ACL rules. It is safe for concurrent use.
 type Rules struct {
-	current atomic.Pointer[rules.Set] // nil if there is no rules file, which allows everything
+	current atomic.Pointer[rules.Set] // nil if there is no rules file
+	logins  *Authenticator            // if nil, rules.Defaults never apply
+}
+
+// NewRules returns the rules of a node that authenticates its clients with logins.
+func NewRules(logins *Authenticator) *Rules { return &Rules{logins: logins} }
+
+// inEffect returns the rules file's set. Without that file, it returns rules.Defaults if the node
+// authenticates clients and no external source authorizes them. Otherwise it returns nil.
+func (r *Rules) inEffect() *rules.Set {
+	if set := r.current.Load(); set != nil || r.logins == nil {
+		return set
+	}
+	if m := r.logins.current.Load(); len(m.methods) > 0 && m.sources == nil {
+		return rules.Defaults
+	}
+	return nil
 }
 
 // ParseRules parses the text of an ACL rules file. The extension of path selects the format: .yaml
@@ -51,7 +67,7 @@ func (r *Rules) FirstUserRule() string {
 // client is a superuser, or if neither the node nor the client has any rules. A nil result does not
 // track later changes, so call For again once rules are set.
 func (r *Rules) For(p *ClientIdentity) *Rights {
-	if p.Superuser || r.current.Load() == nil && p.Rules == nil {
+	if p.Superuser || r.inEffect() == nil && p.Rules == nil {
 		return nil
 	}
 	if p.hasPackedAuthor() {
@@ -129,8 +145,8 @@ func (r *Rights) currentRules() *cachedClientRules {
 
 // selectRules is like currentRules, but does not cache a new result.
 func (r *Rights) selectRules() (s *cachedClientRules, isNew bool) {
-	s, now := r.cached.Load(), r.rules.current.Load()
-	if now == nil && r.client != nil && r.client.Rules != nil {
+	s, now := r.cached.Load(), r.rules.inEffect()
+	if (now == nil || now == rules.Defaults) && r.client != nil && r.client.Rules != nil {
 		now = emptyRules // only the client's own rules apply
 	}
 	switch {
@@ -140,6 +156,11 @@ func (r *Rights) selectRules() (s *cachedClientRules, isNew bool) {
 		return s, false
 	}
 	return &cachedClientRules{now, now.For(r.rulesClient())}, true
+}
+
+// AreDefault reports whether rules.Defaults decide for the client.
+func (r *Rights) AreDefault() bool {
+	return r.rules.inEffect() == rules.Defaults && (r.client == nil || r.client.Rules == nil)
 }
 
 // deniedError reports an ACL denial. Its text names the deciding rule for the log. The client sees
@@ -173,7 +194,7 @@ func (r *cachedClientRules) verdictError(v rules.Verdict) error {
 
 // Publish returns an error unless the client may publish the message.
 func (r *Rights) Publish(topic []byte, qos byte, retain bool) error {
-	if set := r.rules.current.Load(); set != nil && r.client == nil && r.cached.Load() == nil {
+	if set := r.rules.inEffect(); set != nil && r.client == nil && r.cached.Load() == nil {
 		c, _ := unpackAuthor(r.packed.withGroups(), make([]string, 0, listSpace))
 		if v, ok := set.PublishDirectly(&c, topic, qos, retain); ok {
 			return (&cachedClientRules{set: set}).verdictError(v)

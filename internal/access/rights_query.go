@@ -10,6 +10,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/access/rules"
 	"github.com/millrace-mq/millrace/internal/access/users"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 	"github.com/millrace-mq/millrace/topic"
 )
@@ -19,6 +20,7 @@ import (
 type PermissionQuery struct {
 	Client    rules.Client
 	Superuser bool
+	HasUsers  bool // the node authenticates clients
 	External  bool // an HTTP service or PostgreSQL also authorizes clients
 
 	// The topic to publish to, the filter to subscribe to, or the topic of a message to receive.
@@ -64,8 +66,8 @@ func (q *PermissionQuery) AddUser(f *users.File) {
 	}
 }
 
-// Evaluate checks the query against the text of a rules file. If file is "", there are no rules and
-// everything is allowed.
+// Evaluate checks the query against the text of a rules file. If file is "", a node with users applies
+// rules.Defaults, and any other node allows everything.
 func (q *PermissionQuery) Evaluate(file, text string) (d Decision, err error) {
 	name := cmp.Or(q.Publish, q.Receive, SubscribeOperation(q.Subscribe, 0).Topic)
 	switch {
@@ -81,10 +83,13 @@ func (q *PermissionQuery) Evaluate(file, text string) (d Decision, err error) {
 		}
 		d.Why += "; this test does not query the HTTP service or PostgreSQL, which can change the result"
 		return d, err
-	case file == "":
-		return Decision{Allowed: true, Why: "no ACL rules are configured (access.rules), so every connected client has full access"}, nil
+	case file == "" && !q.HasUsers:
+		return Decision{Allowed: true, Why: "no users and no ACL rules (access.rules) are configured, so every connected client has full access"}, nil
 	}
-	set, err := ParseRules([]byte(text), file)
+	set := rules.Defaults
+	if file != "" {
+		set, err = ParseRules([]byte(text), file)
+	}
 	if err != nil {
 		return d, err
 	}
@@ -117,6 +122,14 @@ func (q *PermissionQuery) decide(v *rules.ClientRules) (verdict rules.Verdict, p
 		return v.Consume(q.Subscribe, q.ConsumerGroup), false
 	case strings.HasPrefix(q.Subscribe, "$stream/"):
 		return v.Consume(q.Subscribe, ""), false
+	}
+	if rest, ok := strings.CutPrefix(q.Subscribe, message.HistoryPrefix); ok {
+		_, filter, _ := strings.Cut(rest, "/") // the first level is the start of the replay
+		live, whole := v.Subscribe(filter, q.QoS)
+		if !live.Allowed {
+			return live, false
+		}
+		return v.Replay(filter), !whole
 	}
 	group, filter, _, err := topic.ParseShared(q.Subscribe)
 	if err != nil { // no rule allows a malformed filter

@@ -335,12 +335,18 @@ func (ac *AccessControl) applyRights(w *Worker, c *Client, r Rights) (left []ses
 }
 
 // dropUnauthorized drops each queued message that the rights r do not allow the client to receive.
-// It also drops each one that is withdrawn. The caller must hold c.mu.
+// It also drops each one that is withdrawn. The default rules drop none, because they can take
+// effect without a decision of the operator. The caller must hold c.mu.
 func (ac *AccessControl) dropUnauthorized(w *Worker, c *Client, r Rights) {
 	if r == nil && ac.authorCheck == nil && ac.bans.Load() == nil {
 		return
 	}
-	filters := c.findDeniedFilters()
+	var filters deniedFilters
+	if own, ok := r.(*access.Rights); ok && own.AreDefault() {
+		r = nil
+	} else {
+		filters = c.findDeniedFilters()
+	}
 	if c.sess.ReviewQueue(func(m *message.Message) bool {
 		if c.isHidden(originalTopic(m.Topic)) || filters.excludes(m.Topic) {
 			return false

@@ -20,7 +20,8 @@ type Access struct {
 	// .json for Mosquitto's dynamic-security.json, and any other for a Mosquitto ACL file. A
 	// cluster stores its content, as for users. Unset: the file named rules, rules.yaml or
 	// rules.json in node.data_dir, which is where restoring a backup puts it. Without a rules file,
-	// every accepted client may publish and subscribe to all topics.
+	// clients may use all ordinary topics and queues. Once clients authenticate, the message
+	// history, events, presence and the queues of connectors then need a built-in group.
 	Rules string `yaml:"rules" reload:"yes"`
 
 	// Field of the client certificate that provides the user name (mTLS authentication): the

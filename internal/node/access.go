@@ -123,7 +123,7 @@ func openAccess(cfg *config.Config, log *slog.Logger, o *options) (defaultAccess
 	if err != nil {
 		return defaultAccess{}, err
 	}
-	c := defaultAccess{Authenticator: l, rules: new(access.Rules), listeners: newListenerLogins(cfg), hasExternal: o.access != nil, dialer: o.network}
+	c := defaultAccess{Authenticator: l, rules: access.NewRules(l), listeners: newListenerLogins(cfg), hasExternal: o.access != nil, dialer: o.network}
 	c.authors = access.NewAuthorChecker(l, c.rules)
 	if c.hasExternal {
 		o.access = &externalAccess{builtin: c, program: o.access, forwarded: o.forwarded}

@@ -33,8 +33,16 @@ func joinPlain(t *testing.T, n *Node, id string) *wire.Conn {
 	return c
 }
 
+// newPresenceRig returns a node whose anonymous clients may read the statuses.
+func newPresenceRig(t *testing.T) *reviewRig {
+	return newReviewRig(t, func(r *reviewRig, c *config.Config) {
+		enablePresence(c)
+		c.Access.Rules = r.write("rules.yaml", `rules: [{allow: all, topics: ["#", "$presence/#"]}]`)
+	})
+}
+
 func TestStatusFollowsTheConnection(t *testing.T) {
-	r := newReviewRig(t, func(_ *reviewRig, c *config.Config) { enablePresence(c) })
+	r := newPresenceRig(t)
 	const topic = "$presence/a%2Fb"
 	watcher := joinPlain(t, r.Node, "watcher")
 	watcher.Subscribe(topic, 1)
@@ -87,7 +95,7 @@ func TestOnlyTheBrokerPublishesStatuses(t *testing.T) {
 
 // The IDs look like those that the broker assigns, which does not hide the clients.
 func TestOperatorDeletesOnlyOfflineStatuses(t *testing.T) {
-	r := newReviewRig(t, func(_ *reviewRig, c *config.Config) { enablePresence(c) })
+	r := newPresenceRig(t)
 	watcher := joinPlain(t, r.Node, "")
 	watcher.Subscribe("$presence/+", 1)
 	joinPlain(t, r.Node, "auto-stays")

@@ -31,7 +31,7 @@ func newTenantRig(t *testing.T, change func(*config.Config)) *reviewRig {
 			change(c)
 		}
 	})
-	csv := fmt.Sprintf("username,password_hash,groups,superuser,tenant\nanna,%s,,false,a\nben,%s,millrace-admin,true,b\nops,%s,,false,*\n",
+	csv := fmt.Sprintf("username,password_hash,groups,superuser,tenant\nanna,%s,,false,a\nben,%s,millrace-admin,true,b\nops,%s,millrace-events,false,*\n",
 		users.HashSecret([]byte("anna")), users.HashSecret([]byte("ben")), users.HashSecret([]byte("ops")))
 	request, _ := http.NewRequest(http.MethodPost, "http://"+r.AdminAddr().String()+"/api/v1/user-import", strings.NewReader(csv))
 	if request.Header.Set("Content-Type", "text/csv"); r.cfg.Admin.Token != "" {

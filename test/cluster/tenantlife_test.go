@@ -139,7 +139,7 @@ var timestamps = regexp.MustCompile(`\d{4}-\d\d-\d\dT[\d:.]+Z`)
 
 // observeNewTenant creates a tenant, and returns what it sees through the API and through MQTT.
 func observeNewTenant(t *testing.T, c *nodes, name string) (seen []string) {
-	c.callAPI(within(t), 0, http.MethodPut, "/api/v1/users/"+name, `{"password": "sesame", "tenant": "`+name+`"}`)
+	c.callAPI(within(t), 0, http.MethodPut, "/api/v1/users/"+name, `{"password": "sesame", "groups": ["millrace-history", "millrace-events"], "tenant": "`+name+`"}`)
 	key := c.createTenantKey(t, name)
 	send := func(node int, line string) {
 		response := c.sendWithKey(t, node, key, strings.ReplaceAll(line, "{T}", name))

@@ -25,7 +25,8 @@ func TestTenantsObserveWhatTheyObserveAlone(t *testing.T) {
 	c := start(t, 3, connectors...)
 	hash := users.HashSecret([]byte("sesame"))
 	c.callAPI(within(t), 0, http.MethodPost, "/api/v1/user-import",
-		fmt.Sprintf("username,tenant,password_hash\nbackend,*,%s\noutsider,-,%[1]s\nc,c,%[1]s\nalone,alone,%[1]s\na,a,%[1]s\nab,ab,%[1]s\n", hash))
+		fmt.Sprintf("username,tenant,password_hash,groups\nbackend,*,%s,%s\noutsider,-,%[1]s,%[2]s\nc,c,%[1]s,%[2]s\nalone,alone,%[1]s,%[2]s\na,a,%[1]s,%[2]s\nab,ab,%[1]s,%[2]s\n",
+			hash, "millrace-operator")) // no default rule restricts them, so only the tenants do
 	c.awaitUsers("", 6)
 	seed := tier.Seed(t)
 	want := [][]string{runTenant(t, c, "backend", seed), runTenant(t, c, "alone", seed+1)}

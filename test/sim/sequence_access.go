@@ -40,7 +40,7 @@ func (r *sequenceRun) setUpAccess() (stop func()) {
 		// Neither call can fail for this password.
 		hash, _ := users.HashSCRAM([]byte(sequencePassword))
 		r.scram, _ = scram.SHA256.NewClient(sequenceUser, sequencePassword, "")
-		r.importUsers("upsert", fmt.Sprintf("username,password_hash\n%s,%q\n%s,%[2]q\n", sequenceUser, hash, rivalUser))
+		r.importUsers("upsert", fmt.Sprintf("username,password_hash,groups\n%s,%q,millrace-events\n%s,%[2]q,\n", sequenceUser, hash, rivalUser))
 		r.sleep(idleTime)
 	}
 	if !r.AsksService {

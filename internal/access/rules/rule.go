@@ -48,6 +48,8 @@ type Rule struct {
 	// IncludesDollar lets a wildcard in the first level match a level that begins with $.
 	IncludesDollar bool `json:",omitempty"`
 
+	shared bool // the rule applies only to shared subscriptions
+
 	// Flags that implement Mosquitto's semantics.
 
 	fixed     bool // % in Topics is a literal character
@@ -93,6 +95,8 @@ func (o OptionalBool) matches(b bool) bool { return o == Either || (o == Yes) ==
 func (r *Rule) applies(q *accessRequest) bool {
 	switch {
 	case r.Actions&q.action == 0, r.wild && !q.wild, len(r.ConsumerGroups) > 0 && !(q.queue && matchAny(r.ConsumerGroups, q.group)):
+		return false
+	case r.shared && q.sharedGroup == "":
 		return false
 	case q.action == Receive && !q.queue && r.deniesSomeQoS():
 		return false // see ClientRules.SubscribeShared

@@ -313,7 +313,7 @@ func (a *api) testPermissions(_ context.Context, q *Question) (v Verdict, err er
 		name, value, _ := strings.Cut(attribute, "=")
 		asked.Client.Attributes[name] = value
 	}
-	asked.External = a.Users.HasAuthorizationSources()
+	asked.HasUsers, asked.External = a.Users.HasLoginMethods(), a.Users.HasAuthorizationSources()
 	asked.AddUser(a.Users.CopyUsers())
 	f := a.Config.Read().Files[configuration.RulesKey]
 	d, err := asked.Evaluate(f.Name, f.Text)

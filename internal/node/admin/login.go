@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/access"
+	"github.com/millrace-mq/millrace/internal/access/rules"
 	"github.com/millrace-mq/millrace/internal/broker"
 	"github.com/millrace-mq/millrace/internal/node/membership"
 	"github.com/millrace-mq/millrace/internal/platform/fairshare"
@@ -215,7 +216,7 @@ func (a *api) logout(ctx context.Context, _ *struct{}) error {
 var roleGroups = []struct {
 	group string
 	role  Role
-}{{"millrace-admin", Admin}, {"millrace-operator", Operator}, {"millrace-viewer", Viewer}}
+}{{rules.AdminGroup, Admin}, {rules.OperatorGroup, Operator}, {rules.ViewerGroup, Viewer}}
 
 // passwordLoginProof records the identity behind a password login, so that each request can check
 // that the identity is still valid. The admin API and MQTT clients share the same users.
