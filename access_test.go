@@ -118,7 +118,7 @@ func TestAccessAndLoginSettingsBothApply(t *testing.T) {
 		{"login required, user", "required", "renamed", func(*AccessConfig) {}, ""},
 		{"no anonymous", "tcp", "", func(a *AccessConfig) { a.Anonymous = "false" }, "0x87"},
 		{"no anonymous, user", "tcp", "anna", func(a *AccessConfig) { a.Anonymous = "false" }, ""},
-		{"JWT", "tcp", "anna", func(a *AccessConfig) { a.JWT.Secret = Secret(strings.Repeat("s", 32)) }, "0x86"},
+		{"JWT", "tcp", "anna", func(a *AccessConfig) { a.JWT.Audience, a.JWT.Secret = "any", Secret(strings.Repeat("s", 32)) }, "0x86"},
 		{"HTTP denies", "tcp", "anna", func(a *AccessConfig) { a.HTTP.URL = URL(service.URL + "/deny") }, "0x86"},
 		{"HTTP allows", "tcp", "bert", func(a *AccessConfig) { a.HTTP.URL = URL(service.URL + "/allow") }, ""},
 		{"only HTTP allows", "tcp", "mallory", func(a *AccessConfig) { a.HTTP.URL = URL(service.URL + "/allow") }, "0x8A"},

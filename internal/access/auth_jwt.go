@@ -2,6 +2,7 @@ package access
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto"
 	"crypto/x509"
@@ -11,6 +12,7 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
+	"net/http"
 	"net/url"
 	"os"
 	"slices"
@@ -37,12 +39,13 @@ type JWTOptions struct {
 	// or the URL of a JWK Set. Keys and Secret are mutually exclusive.
 	Keys     string
 	Issuer   string // required iss claim; "" accepts any
-	Audience string // required aud claim; "" accepts any
+	Audience string // see config.ParseAudience
 
 	// UserClaim, ClientClaim and GroupsClaim name the claims that hold the username, the required
 	// client ID and the user's groups. If ClientClaim is empty, any client ID is allowed.
 	// UserClaim may list alternatives, separated by commas.
 	UserClaim, ClientClaim, GroupsClaim string
+	GroupsSeparator                     string // see ReadGroups
 
 	// DeviceClaim, if not empty, allows tokens that have no username. In such a token, the claim
 	// named by DeviceClaim must hold the client ID. The username is then devicePrefix followed by
@@ -122,8 +125,10 @@ func newJWTAuth(o JWTOptions, log *slog.Logger) (*jwtAuth, error) {
 	if o.Issuer != "" {
 		options = append(options, jwt.WithIssuer(o.Issuer))
 	}
-	if o.Audience != "" {
-		options = append(options, jwt.WithAudience(o.Audience))
+	if accepted := config.ParseAudience(o.Audience); accepted != nil {
+		options = append(options, jwt.WithAudience(accepted...))
+	} else if o.Audience == "" { // from the stored settings of a cluster; see config.JWT.CheckAudience
+		log.Error("tokens of any audience are accepted", "error", config.ErrNoAudience)
 	}
 	m.parser = jwt.NewParser(options...)
 	return m, nil
@@ -147,6 +152,7 @@ func (j *jwtAuth) startKeyRefresh(log *slog.Logger) error {
 	ctx, stop := context.WithCancel(context.Background())
 	j.stop = stop
 	set, err := keyfunc.NewDefaultOverrideCtx(ctx, []string{j.o.Keys}, keyfunc.Override{
+		Client:      &http.Client{Transport: keySetTransport{log}},
 		HTTPTimeout: keysTimeout, RefreshInterval: keysRefresh, RateLimitWaitMax: keysTimeout, RefreshUnknownKID: rate.NewLimiter(rate.Every(keysPause), 1),
 		RefreshErrorHandlerFunc: func(string) func(context.Context, error) {
 			return func(_ context.Context, err error) {
@@ -231,7 +237,7 @@ func (j *jwtAuth) stillAccepts(p *ClientIdentity) bool {
 	}
 	again := ClientIdentity{Listener: p.Listener, Remote: p.Remote, ClientID: p.ClientID, User: p.token.username, Chains: p.Chains}
 	verdict, err := j.verify(&again, p.token.text, j.storedKeys)
-	if verdict != allow || again.User != p.User || again.Superuser != p.Superuser || !slices.Equal(again.Groups, p.Groups) {
+	if verdict != allow || again.User != p.User || again.Superuser != p.Superuser || !slices.Equal(again.Groups, p.Groups) || (again.groupsError == nil) != (p.groupsError == nil) {
 		return errors.Is(err, errKeysUnavailable)
 	}
 	p.token.generation.Store(generation)
@@ -272,7 +278,11 @@ func (j *jwtAuth) readKeys(file string) (func(context.Context) jwt.Keyfunc, erro
 	}
 	j.keyFile = string(text)
 	if bytes.HasPrefix(bytes.TrimSpace(text), []byte("{")) {
-		set, err := keyfunc.NewJWKSetJSON(json.RawMessage(text))
+		usable, count, err := keepUsableKeys(text, j.log)
+		if err != nil || count == 0 {
+			return nil, fmt.Errorf("%s: %w", file, cmp.Or(err, errors.New("the JWK Set has no usable key")))
+		}
+		set, err := keyfunc.NewJWKSetJSON(usable)
 		if err != nil {
 			return nil, fmt.Errorf("%s: %w", file, err)
 		}
@@ -363,10 +373,15 @@ func (j *jwtAuth) verify(p *ClientIdentity, token string, keys jwt.Keyfunc) (log
 	if err := checkClientIDOverride(p, stringClaim(claims["clientid_override"])); err != nil {
 		return deny, err
 	}
-	p.User = user
 	if j.o.GroupsClaim != "none" {
-		p.Groups, p.Superuser = parseGroupsClaim(claims[j.o.GroupsClaim])
+		groups, err := ReadGroups(claims, j.o.GroupsClaim, j.o.GroupsSeparator, config.FeatureJWT)
+		if errors.Is(err, errAmbiguousGroups) {
+			return j.rejectToken(p, err.Error())
+		}
+		p.Groups, p.Superuser = extractSuperuser(groups)
+		p.groupsError = err
 	}
+	p.User = user
 	p.Attributes, p.blankAttributes = claimAttributes(claims)
 	if acl := claims["acl"]; acl != nil {
 		text, err := json.Marshal(acl)
@@ -442,9 +457,8 @@ func stringClaim(claim any) string {
 	return s
 }
 
-// parseGroupsClaim parses a claim that is a list of group names, or one string of names separated
-// by spaces or commas. The name "superuser" is not returned as a group. Instead, it makes the bool
-// result true.
+// parseGroupsClaim parses the groups in an HTTP response or a database row: a list of names, or one
+// string of names separated by spaces or commas. It then applies extractSuperuser.
 func parseGroupsClaim(claim any) (names []string, super bool) {
 	switch c := claim.(type) {
 	case string:
@@ -456,7 +470,12 @@ func parseGroupsClaim(claim any) (names []string, super bool) {
 			}
 		}
 	}
-	others := slices.DeleteFunc(names, func(g string) bool { return g == users.SuperuserGroup })
+	return extractSuperuser(names)
+}
+
+// extractSuperuser removes the name "superuser" from the groups, and reports whether they had it.
+func extractSuperuser(names []string) (others []string, super bool) {
+	others = slices.DeleteFunc(names, func(g string) bool { return g == users.SuperuserGroup })
 	return others, len(others) < len(names)
 }
 

@@ -51,6 +51,8 @@ type LoginOptions struct {
 	// SourceOrder and AllowsUnmatched are the settings order and no_match of access.authorization.
 	SourceOrder     []string
 	AllowsUnmatched bool
+	// QuotasNameGroups reports whether a quota selects its clients by group.
+	QuotasNameGroups bool
 	// Tenant and ClientIDPattern are the settings of the same names.
 	Tenant, ClientIDPattern string
 	Listeners               map[string]ListenerBinding

@@ -54,7 +54,8 @@ type ClientIdentity struct {
 	grantedTenant string         // from the HTTP response or the database row
 	// blankAttributes names the claims and attributes that were present but had no usable value.
 	blankAttributes []string
-	hadPassword     bool // see StoredIdentity
+	groupsError     error // why a token's groups are unknown; see Rules.CheckGroupsKnown
+	hadPassword     bool  // see StoredIdentity
 }
 
 // Method is the way in which a client was authenticated. Its values are sent to other nodes.

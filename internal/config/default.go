@@ -17,7 +17,7 @@ func Default() *Config {
 		Listeners: map[string]Listener{"mqtt": defaultListener(TypeMQTT)},
 		Access: Access{
 			Anonymous: "auto", CertificateUser: "none", Order: []string{"certificate", "jwt", "users", "postgresql", "http"},
-			JWT: JWT{UserClaim: "sub", GroupsClaim: "groups"},
+			JWT: JWT{UserClaim: "sub", GroupsClaim: "groups", GroupsSeparator: "unknown"},
 			HTTP: HTTPAuth{
 				Method: "POST", Encoding: "json", Response: "emqx", Timeout: 4 * time.Second, MaxConcurrency: 64, Headers: []string{}, HeaderFiles: []string{},
 				Fields: []string{"username=${username}", "password=${password}", "clientid=${clientid}", "peerhost=${peerhost}"},
@@ -87,7 +87,7 @@ func Default() *Config {
 		Sys:      Sys{Enabled: true, Interval: 10 * time.Second},
 		Log:      Logging{Level: "info", Format: "text"},
 		Admin: Admin{Address: "127.0.0.1:18083", OIDC: OIDC{
-			GroupsClaim: "groups", Admins: []string{"millrace-admin"}, Operators: []string{"millrace-operator"}, Viewers: []string{"millrace-viewer"},
+			GroupsClaim: "groups", GroupsSeparator: "unknown", Admins: []string{"millrace-admin"}, Operators: []string{"millrace-operator"}, Viewers: []string{"millrace-viewer"},
 		}},
 		Network: Network{Backend: BackendAuto, CoalesceInterval: time.Millisecond, PingInterval: 30 * time.Second},
 	}

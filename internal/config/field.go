@@ -175,6 +175,8 @@ func (f schemaField) accepted() string {
 	switch {
 	case f.tag.Get("routes") != "":
 		return "list of strings and mappings"
+	case f.tag.Get("list") != "":
+		return "string, or list of strings"
 	case f.tag.Get("pairs") != "":
 		return "mapping, or list of \"NAME: VALUE\" strings"
 	case f.value.Type() == typeDuration:

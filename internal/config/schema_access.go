@@ -82,8 +82,9 @@ type JWT struct {
 	// Required issuer (iss claim) of a token. Unset: any issuer.
 	Issuer string `yaml:"issuer" reload:"yes"`
 
-	// Required audience (aud claim) of a token. Unset: any audience.
-	Audience string `yaml:"audience" reload:"yes"`
+	// Audience (aud claim) that a token must name. For several, use a list or separate them by
+	// commas. The value any accepts all tokens. Required with secret or keys.
+	Audience string `yaml:"audience" reload:"yes" list:"yes"`
 
 	// JWT claim that contains the user name, or several separated by commas. The first one that a
 	// token has is used.
@@ -102,9 +103,14 @@ type JWT struct {
 	// with match_user. Unset: tokens without user_claim are refused.
 	DeviceClaim string `yaml:"device_claim" reload:"yes"`
 
-	// JWT claim that contains the user's groups, as a list or a space-separated string. Members of
+	// JWT claim that contains the user's groups, as a list or one string. Members of
 	// the group superuser bypass all ACL rules. The value none gives tokens no groups.
 	GroupsClaim string `yaml:"groups_claim" reload:"yes"`
+
+	// How to read a groups claim that is one string: as one name (none), or as names separated by a
+	// space or a comma. With unknown, a token is refused if that string contains either, except that
+	// the claims scope and scp are split at spaces. Set the same value on every node.
+	GroupsSeparator string `yaml:"groups_separator" one:"unknown|none|space|comma" reload:"yes" scope:"node"`
 }
 
 // HTTPAuth holds the settings of the access.http section.

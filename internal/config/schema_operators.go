@@ -67,8 +67,11 @@ type OIDC struct {
 	// provider's discovery document lists that scope.
 	Scopes []string `yaml:"scopes"`
 
-	// Token claim that contains the list of the user's groups.
+	// Token claim that contains the user's groups, as a list or one string.
 	GroupsClaim string `yaml:"groups_claim"`
+
+	// How to read a groups claim that is one string; see access.jwt.groups_separator.
+	GroupsSeparator string `yaml:"groups_separator" one:"unknown|none|space|comma"`
 
 	// Provider groups whose members get the admin role.
 	Admins []string `yaml:"admins"`

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
@@ -27,7 +28,7 @@ func loginOptions(cfg *config.Config) access.LoginOptions {
 		Token: access.JWTOptions{
 			Secret: string(t.Secret), Keys: string(t.Keys), Issuer: t.Issuer, Audience: t.Audience,
 			UserClaim: t.UserClaim, ClientClaim: t.ClientClaim, GroupsClaim: t.GroupsClaim,
-			MatchUser: t.MatchUser, DeviceClaim: t.DeviceClaim,
+			MatchUser: t.MatchUser, DeviceClaim: t.DeviceClaim, GroupsSeparator: t.GroupsSeparator,
 		},
 		Callout: access.HTTPAuthOptions{
 			URL: string(c.URL), Method: c.Method, Fields: c.Fields, Timeout: c.Timeout, CA: c.CA, MaxConcurrency: c.MaxConcurrency,
@@ -47,6 +48,9 @@ func loginOptions(cfg *config.Config) access.LoginOptions {
 		if l.TLS.ClientCA != "" {
 			o.ClientCAs = append(o.ClientCAs, l.TLS.ClientCA)
 		}
+	}
+	for _, q := range cfg.Quotas {
+		o.QuotasNameGroups = o.QuotasNameGroups || len(q.Groups) > 0
 	}
 	if a.CertificateUser != "none" {
 		o.CertificateUser = a.CertificateUser
@@ -243,7 +247,7 @@ func (a defaultAccess) warnIfNoUsers(log *slog.Logger) {
 func (a defaultAccess) Review(p *broker.ClientIdentity) (broker.Rights, error) {
 	p, err := a.Authenticator.Review(p)
 	if err == nil && !p.Forwarded {
-		err = a.listeners.check(p)
+		err = cmp.Or(a.listeners.check(p), a.rules.CheckGroupsKnown(p))
 	}
 	if err != nil {
 		return nil, err

@@ -35,7 +35,7 @@ func (n *Node) adminOptions(cfg *config.Config) admin.Options {
 	}
 	if p := &a.OIDC; p.Issuer != "" {
 		o.SignOn = &admin.SingleSignOn{
-			Issuer: p.Issuer, ClientID: p.ClientID, ClientSecret: string(p.ClientSecret), URL: p.URL, GroupsClaim: p.GroupsClaim, Scopes: p.Scopes,
+			Issuer: p.Issuer, ClientID: p.ClientID, ClientSecret: string(p.ClientSecret), URL: p.URL, GroupsClaim: p.GroupsClaim, GroupsSeparator: p.GroupsSeparator, Scopes: p.Scopes,
 			Groups: map[admin.Role][]string{admin.Admin: p.Admins, admin.Operator: p.Operators, admin.Viewer: p.Viewers},
 		}
 	}

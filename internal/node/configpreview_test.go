@@ -11,6 +11,7 @@ import (
 func TestRemovalOfALoginMethodNeedsConfirmation(t *testing.T) {
 	cfg := config(t)
 	cfg.Cluster.Address, cfg.Access.JWT.Secret = "127.0.0.1:0", millrace.Secret(strings.Repeat("s", 32))
+	cfg.Access.JWT.Audience = "any"
 	withRunningNode(t, cfg, func(r *adminRig, _ *millrace.Node) {
 		r.want(409, "POST", "/api/v1/config", `{"settings":{}}`)
 		if got := loginOutcome(r, "", ""); got != "refused" {

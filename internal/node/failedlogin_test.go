@@ -27,7 +27,7 @@ func logFailedLogins(t *testing.T, format string) (text []byte, addresses []stri
 		t.Fatal(err)
 	}
 	cfg := config(t)
-	cfg.Access.JWT.Secret = "a secret that no client knows, ever"
+	cfg.Access.JWT.Audience, cfg.Access.JWT.Secret = "any", "a secret that no client knows, ever"
 	cfg.Listeners["tcp"] = millrace.Listener{Type: millrace.MQTT, Address: "127.0.0.1:0", ProxyProtocol: true}
 	n, err := millrace.Start(t.Context(), cfg, log.Logger(), millrace.InMemory())
 	if err != nil {

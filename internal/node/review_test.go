@@ -191,12 +191,13 @@ func TestStricterAccessSettingsDisconnectClients(t *testing.T) {
 		"no JWT":                {func(a *config.Access) { a.JWT.Secret = "" }, "jwt"},
 		"another JWT secret":    {func(a *config.Access) { a.JWT.Secret += "!" }, "jwt"},
 		"another JWT issuer":    {func(a *config.Access) { a.JWT.Issuer = "them" }, "jwt"},
+		"another JWT audience":  {func(a *config.Access) { a.JWT.Audience = "payroll" }, "jwt"},
 		"the same JWT issuer":   {func(a *config.Access) { a.JWT.Issuer = "us" }, ""},
 		"no certificate user":   {func(a *config.Access) { a.CertificateUser = "none" }, "certificate"},
 		"another name as users": {func(a *config.Access) { a.CertificateUser = "dns" }, "certificate"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			r := newReviewRig(t, func(_ *reviewRig, c *config.Config) { c.Access.JWT.Secret = secret })
+			r := newReviewRig(t, func(_ *reviewRig, c *config.Config) { c.Access.JWT.Secret, c.Access.JWT.Audience = secret, "any" })
 			clients := map[string]*wire.Conn{
 				"anonymous":   r.join(persistentLogin("a", "")),
 				"password":    r.join(persistentLogin("p", "anna")),

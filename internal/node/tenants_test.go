@@ -211,6 +211,7 @@ func TestTenantAndClientIDBindings(t *testing.T) {
 				l := cfg.Listeners["tls"]
 				l.Tenant, l.ClientID = c.listenerTenant, c.clientID
 				cfg.Listeners["tls"], cfg.Access.Tenant, cfg.Access.ClientIDPattern, cfg.Access.JWT.Secret = l, c.tenant, c.pattern, secret
+				cfg.Access.JWT.Audience = "any"
 			})
 			p, certificates := persistentLogin("ben-1", c.user), []tls.Certificate(nil)
 			if c.user == "jwt" {
@@ -296,7 +297,7 @@ func TestSuspensionAppliesToEveryLoginMethod(t *testing.T) {
 	r := newTenantRig(t, func(c *config.Config) {
 		l := c.Listeners["tls"]
 		l.Tenant = "a"
-		c.Listeners["tls"], c.Access.JWT.Secret = l, secret
+		c.Listeners["tls"], c.Access.JWT.Secret, c.Access.JWT.Audience = l, secret, "any"
 	})
 	withToken := persistentLogin("token", "jwt")
 	withToken.Password = &token

@@ -113,7 +113,7 @@ func (r *tenantSourceRig) try(method, listener string, sources map[string]*strin
 	case "certificate":
 		a.CertificateUser = "common_name"
 	case "jwt":
-		a.JWT.Secret = "a secret of at least thirty-two bytes"
+		a.JWT.Audience, a.JWT.Secret = "any", "a secret of at least thirty-two bytes"
 		*p.Username = "token"
 		*p.Password, _ = jwt.NewWithClaims(jwt.SigningMethodHS256, claims).SignedString([]byte(a.JWT.Secret))
 	case "http":

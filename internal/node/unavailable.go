@@ -36,6 +36,10 @@ func findUnavailable(cfg *config.Config) map[string]error {
 // next ones. cfg holds the next settings, with their references resolved on this node.
 func checkChange(current, next config.Document, cfg *config.Config) error {
 	errs, unavailable := []error{checkClusterSettings(cfg), cfg.CheckDatabaseTLS(current, next)}, findUnavailable(cfg)
+	// A cluster must be able to run on stored settings without an audience, in order to set one.
+	if cfg.Cluster.Address == "" || current.ChangesFeature(next, config.FeatureJWT) {
+		errs = append(errs, cfg.Access.JWT.CheckAudience())
+	}
 	for _, feature := range slices.Sorted(maps.Keys(unavailable)) {
 		if current.ChangesFeature(next, feature) {
 			errs = append(errs, unavailable[feature])

@@ -136,7 +136,7 @@ func TestEverySettingReachesASecondNode(t *testing.T) {
 	no := start(t, 3, "node.allowed_files="+dir+"/*")
 	// Many settings are valid only together with others.
 	base := map[string]string{
-		"access.jwt.secret": strings.Repeat("t", 40), "access.http.url": "https://127.0.0.1:1/a", "access.authorization.http.url": "https://127.0.0.1:1/a",
+		"access.jwt.secret": strings.Repeat("t", 40), "access.jwt.audience": "mqtt", "access.http.url": "https://127.0.0.1:1/a", "access.authorization.http.url": "https://127.0.0.1:1/a",
 		"access.postgresql.url": "postgres://a@127.0.0.1:1/a", "access.postgresql.user_query": "SELECT 1", "quotas.q.users": "a", "quotas.t.tenants": "a", "quotas.u": "{}", "queues.declared.q": "{}",
 		"connectors.bridge.tls.cert": dir + "/cert", "connectors.bridge.tls.key": dir + "/key",
 	}

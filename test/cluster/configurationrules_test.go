@@ -110,7 +110,7 @@ func TestApplyingAnExportChangesNothing(t *testing.T) {
 			no, _ := w.start(n, "limits: {max_inflight: 100}\n")
 			rules := w.write("rules.yaml", "rules:\n  - {users: ben, deny: publish}\n  - {allow: all}\n\n")
 			passwords := w.write("users", passwordLines("anna", "ben"))
-			no.mustRun(t, 0, true, "config set --yes access.rules="+rules+" access.users="+passwords+" access.jwt.secret=a-literal-secret-of-32-characters "+
+			no.mustRun(t, 0, true, "config set --yes access.rules="+rules+" access.users="+passwords+" access.jwt.audience=any access.jwt.secret=a-literal-secret-of-32-characters "+
 				"connectors.hook.url=http://127.0.0.1:1/private connectors.hook.out=a connectors.hook.headers=X-A:first,X-B:second",
 				"+ anna", "+ - {users: ben, deny: publish}", "access.jwt.secret has a literal secret")
 			w.write("rules.yaml", "rules:\n  - {allow: all}\n")
@@ -223,7 +223,7 @@ func TestMissingSecretDisablesOnlyItsFeature(t *testing.T) {
 			w := newWorkspace(t)
 			w.write("jwt", first)
 			w.write("url", "local://")
-			no, _ := w.start(n, "access: {jwt: {secret: '${file:DIR/jwt}'}}\nconnectors: {copy: {url: '${file:DIR/url}', out: ['a -> b']}}\n")
+			no, _ := w.start(n, "access: {jwt: {audience: any, secret: '${file:DIR/jwt}'}}\nconnectors: {copy: {url: '${file:DIR/url}', out: ['a -> b']}}\n")
 			no.kill(no.all()...)
 			w.remove("jwt")
 			w.remove("url")
@@ -300,7 +300,7 @@ func TestHungProgramDelaysNoChange(t *testing.T) {
 func TestNodeWithoutASecretDoesNotJoin(t *testing.T) {
 	t.Parallel()
 	addresses := freeAddresses(t, 3)
-	first := process.New(t, "", "cluster.address="+addresses[0], "admin.address="+addresses[2], "access.jwt.secret=${env:ONLY_ON_FIRST}")
+	first := process.New(t, "", "cluster.address="+addresses[0], "admin.address="+addresses[2], "access.jwt.audience=any", "access.jwt.secret=${env:ONLY_ON_FIRST}")
 	first.Spawn = func(cmd *exec.Cmd) error {
 		cmd.Env = append(os.Environ(), "ONLY_ON_FIRST=the-first-secret-of-32-characters")
 		return cmd.Start()
@@ -403,6 +403,8 @@ func TestNoOutputContainsASecret(t *testing.T) {
 			base = append(base, "connectors.x.url=http://127.0.0.1:1", "connectors.x.out=a -> b")
 		} else if strings.Contains(key, "postgresql") {
 			base = append(base, "access.postgresql.user_query=SELECT ${username}")
+		} else if strings.Contains(key, ".jwt.") {
+			base = append(base, "access.jwt.audience=any")
 		} else if strings.Contains(key, ".http.") {
 			base = append(base, key[:strings.LastIndex(key, ".")]+".url=http://127.0.0.1:1")
 		}

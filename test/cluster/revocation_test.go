@@ -270,7 +270,7 @@ func (r *accessRig) writeFiles(changed, shared bool) {
 	if !changed {
 		cas, keys = append(cas, testcert.PEM(r.removedCA)...), append(keys, publicKeyPEM(r.removedKey)...)
 	}
-	config := fmt.Sprintf("access: {users: DIR/users, rules: DIR/rules.yaml, crl: DIR/crl.pem, certificate_user: common_name, jwt: {keys: DIR/keys.pem}, http: {url: %q},\n", r.service.URL)
+	config := fmt.Sprintf("access: {users: DIR/users, rules: DIR/rules.yaml, crl: DIR/crl.pem, certificate_user: common_name, jwt: {audience: any, keys: DIR/keys.pem}, http: {url: %q},\n", r.service.URL)
 	config += fmt.Sprintf("  postgresql: {url: %q, user_query: 'SELECT hash FROM users WHERE ${username} LIKE name AND ${username} NOT LIKE removed'}}\n", r.database.URL())
 	config += "listeners:\n  mqtt: {type: mqtt, tenant: '*'}\n"
 	for name, address := range r.listeners {

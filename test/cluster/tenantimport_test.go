@@ -68,7 +68,7 @@ func TestImportKeepsTenantsApart(t *testing.T) {
 		check(t, admin, n.Addr)
 	})
 	t.Run("token", func(t *testing.T) {
-		_, admin := startForImport(t, "access.jwt.secret="+strings.Repeat("s", 32), "access.tenant=${client_attrs.org}")
+		_, admin := startForImport(t, "access.jwt.audience=any", "access.jwt.secret="+strings.Repeat("s", 32), "access.tenant=${client_attrs.org}")
 		wantRefusedImport(t, admin, "may belong to a tenant", file)
 		wantImport(t, admin, "{0 0 0 3} {0 0 0 3} {0 0 0 3} {0 0 0 4}", "--skip-invalid", "--tenant=a", file)
 	})

@@ -15,6 +15,7 @@ type Set struct {
 	rules         []*Rule
 	groups        map[string][]string // groups by username, as defined in the rules file
 	firstUserRule string              // see FirstUserRule
+	namesGroups   bool
 
 	common ruleTrie // rules that apply to all clients
 	// byUser maps a username to the indexes of the rules whose only client condition is that exact
@@ -60,6 +61,7 @@ func New(list []*Rule, groups map[string][]string) *Set {
 	s.common.memo = make(verdictCache, sharedSlots)
 	for i, r := range list {
 		s.goAuth = s.goAuth || r.goAuth
+		s.namesGroups = s.namesGroups || len(r.Groups) > 0
 		if s.firstUserRule == "" && len(r.Users)+len(r.Groups) > 0 {
 			s.firstUserRule = r.Place
 		}
@@ -91,6 +93,9 @@ func (m *ClientMatch) onlyExactUsers() bool {
 // FirstUserRule returns the location of the first rule that names users or groups, or "" if there
 // is none. Such a rule works only if the node authenticates clients.
 func (s *Set) FirstUserRule() string { return s.firstUserRule }
+
+// NamesGroups reports whether any rule selects its clients by group.
+func (s *Set) NamesGroups() bool { return s.namesGroups }
 
 // IsEmpty reports whether the set has no rules.
 func (s *Set) IsEmpty() bool { return len(s.rules) == 0 && s.userTries == nil }

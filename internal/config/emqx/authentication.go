@@ -298,6 +298,10 @@ func (c *converter) translateClaims(path string) {
 			deviceClaim = claim
 		}
 	}
+	if !slices.Contains(used, "audience") {
+		c.Set(nil, "access.jwt.audience", "any")
+		c.find(strings.TrimSuffix(path, "verify_claims") + "mechanism").Note("the claim 'aud' is not verified, so tokens for other services are accepted; set access.jwt.audience to refuse them")
+	}
 	// EMQX accepts a token in which no claim identifies the client, and trusts the user name in
 	// CONNECT. Millrace requires such a claim. So if verify_claims names no user claim, fall back
 	// to common claim names and add a note.

@@ -16,6 +16,8 @@ import (
 
 	"github.com/coreos/go-oidc/v3/oidc"
 	"golang.org/x/oauth2"
+
+	"github.com/millrace-mq/millrace/internal/access"
 )
 
 // Single sign-on uses the authorization code flow with PKCE (OpenID Connect Core 1.0, section 3.1).
@@ -27,7 +29,7 @@ import (
 type SingleSignOn struct {
 	Issuer, ClientID, ClientSecret string
 	URL                            string // public URL of the dashboard
-	GroupsClaim                    string
+	GroupsClaim, GroupsSeparator   string
 	Scopes                         []string // empty means the defaults; see chooseScopes
 	Groups                         map[Role][]string
 
@@ -232,7 +234,7 @@ func (s *SingleSignOn) exchangeCode(ctx context.Context, code, nonce, verifier s
 		Name  string `json:"preferred_username"`
 		Email string `json:"email"`
 	}
-	claims := map[string]json.RawMessage{}
+	claims := map[string]any{}
 	if err := errors.Join(id.Claims(&who), id.Claims(&claims)); err != nil {
 		return "", nil, fmt.Errorf("failed to parse the claims of the ID token: %w", err)
 	}
@@ -244,8 +246,6 @@ func (s *SingleSignOn) exchangeCode(ctx context.Context, code, nonce, verifier s
 			_ = errors.Join(info.Claims(&who), info.Claims(&claims))
 		}
 	}
-	if text := claims[s.GroupsClaim]; text != nil && json.Unmarshal(text, &groups) != nil {
-		return "", nil, fmt.Errorf("claim %s of the ID token is not a list of group names", s.GroupsClaim)
-	}
-	return cmp.Or(who.Name, who.Email, id.Subject), groups, nil
+	groups, err = access.ReadGroups(claims, s.GroupsClaim, s.GroupsSeparator, "admin.oidc")
+	return cmp.Or(who.Name, who.Email, id.Subject), groups, err
 }

@@ -139,6 +139,8 @@ func TestSingleSignOn(t *testing.T) {
 	for want, spoil := range map[string]func(jwt.MapClaims){
 		"ann is not in any group":      func(c jwt.MapClaims) { c["groups"] = []string{"other"} },
 		"is not a list of group names": func(c jwt.MapClaims) { c["groups"] = 1 },
+		"admin.oidc.groups_separator":  func(c jwt.MapClaims) { c["groups"] = "former ops" },
+		"the user has too many":        func(c jwt.MapClaims) { c["groups"], c["hasgroups"] = nil, true },
 		"expected audience":            func(c jwt.MapClaims) { c["aud"] = "another" },
 		"token is expired":             func(c jwt.MapClaims) { c["exp"] = 1 },
 		"start it again":               func(c jwt.MapClaims) { c["nonce"] = "another" },
@@ -148,6 +150,10 @@ func TestSingleSignOn(t *testing.T) {
 		if v := signOn("/api/v1/sign-on"); v.Get("token") != "" || !strings.Contains(v.Get("error"), want) {
 			t.Errorf("got %v, want %q", v, want)
 		}
+	}
+	p.spoiled = func(c jwt.MapClaims) { c["groups"] = "ops" }
+	if v := signOn("/api/v1/sign-on"); v.Get("token") == "" {
+		t.Errorf("a single group as a string gets %v", v)
 	}
 	p.spoiled = nil
 	if v := signOn("/api/v1/sign-on/done?code=c&state=x"); v.Get("token") != "" || !strings.Contains(v.Get("error"), "start it again") {
