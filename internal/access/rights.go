@@ -48,12 +48,6 @@ func ParseRules(text []byte, path string) (*rules.Set, error) {
 // rules.
 func (r *Rules) Set(s *rules.Set) { r.current.Store(s) }
 
-// IsEmpty reports whether no rule is in effect.
-func (r *Rules) IsEmpty() bool {
-	s := r.current.Load()
-	return s == nil || s.IsEmpty()
-}
-
 // FirstUserRule returns the location of the first current rule that names users or groups, or "" if
 // there is none.
 func (r *Rules) FirstUserRule() string {

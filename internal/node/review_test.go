@@ -206,6 +206,7 @@ func TestStricterAccessSettingsDisconnectClients(t *testing.T) {
 			}
 			next := *r.cfg
 			c.change(&next.Access)
+			next.Node.RunWithout = map[string][]string{"no JWT": {"access.jwt"}, "no certificate user": {"access.certificate_user"}}[name]
 			r.cfg = &next
 			r.mustReload()
 			for method, client := range clients {

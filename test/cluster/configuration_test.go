@@ -146,11 +146,14 @@ func TestEverySettingReachesASecondNode(t *testing.T) {
 	}
 	connectors["table"], base["connectors.table.url"] = "", "postgres://a@127.0.0.1:1/a"
 	base["connectors.kafka.out"], base["connectors.table.out"] = "a/# -> readings", "a/# -> readings"
+	var tried []string // a later change omits these on purpose
 	// apply replaces the settings with the base and at most one other, and returns the values on
 	// n2.
 	apply := func(more map[string]string) (values map[string]string, err error) {
 		change := admin.ConfigChange{Settings: map[string]any{}, Set: maps.Clone(base), Confirm: true}
 		maps.Copy(change.Set, more)
+		tried = slices.AppendSeq(tried, maps.Keys(more))
+		change.RunWithout = slices.DeleteFunc(slices.Clone(tried), func(key string) bool { return change.Set[key] != "" })
 		if more["access.jwt.keys"] != "" {
 			delete(change.Set, "access.jwt.secret")
 		} else if more["access.users"] != "" {

@@ -97,9 +97,6 @@ func (s *Set) FirstUserRule() string { return s.firstUserRule }
 // NamesGroups reports whether any rule selects its clients by group.
 func (s *Set) NamesGroups() bool { return s.namesGroups }
 
-// IsEmpty reports whether the set has no rules.
-func (s *Set) IsEmpty() bool { return len(s.rules) == 0 && s.userTries == nil }
-
 // Lenient reports whether a client with an unauthorized will message is accepted and the will
 // discarded. This is true for Mosquitto's file formats, to match its behavior.
 func (s *Set) Lenient() bool { return s.literalSubstitution || s.userTries != nil }
