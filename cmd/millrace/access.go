@@ -9,7 +9,6 @@ import (
 	"net/http"
 	"net/netip"
 	"net/url"
-	"os"
 	"slices"
 	"strings"
 
@@ -18,6 +17,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/access"
 	"github.com/millrace-mq/millrace/internal/node/admin"
 	"github.com/millrace-mq/millrace/internal/node/configuration"
+	"github.com/millrace-mq/millrace/internal/platform/textfile"
 )
 
 func accessCommand() *cobra.Command {
@@ -133,7 +133,10 @@ func (t *accessTestOptions) evaluateFiles(ctx context.Context, usesNode bool) (d
 	}
 	file, text := cmp.Or(t.rules, configuration.Path(conf, configuration.RulesKey)), []byte(nil)
 	if err == nil && file != "" {
-		text, err = os.ReadFile(file)
+		text, err = textfile.Read(file)
+	}
+	if err == nil && file != "" { // Evaluate tolerates the ambiguous rules that a cluster may have stored
+		_, err = access.ParseRules(text, file)
 	}
 	if err != nil {
 		return d, err

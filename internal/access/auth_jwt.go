@@ -14,7 +14,6 @@ import (
 	"maps"
 	"net/http"
 	"net/url"
-	"os"
 	"slices"
 	"strings"
 	"sync"
@@ -29,6 +28,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/access/users"
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/platform/fairshare"
+	"github.com/millrace-mq/millrace/internal/platform/textfile"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
@@ -187,7 +187,7 @@ func (j *jwtAuth) renew(o JWTOptions) bool {
 			}
 		}
 	case o.Keys != "":
-		text, err := os.ReadFile(o.Keys)
+		text, err := textfile.Read(o.Keys)
 		return err == nil && string(text) == j.keyFile
 	}
 	return true
@@ -272,7 +272,7 @@ func (j *jwtAuth) lookupKey(ctx context.Context, set keyfunc.Keyfunc, t *jwt.Tok
 
 // readKeys reads public keys from a PEM or JWK Set file.
 func (j *jwtAuth) readKeys(file string) (func(context.Context) jwt.Keyfunc, error) {
-	text, err := os.ReadFile(file)
+	text, err := textfile.Read(file)
 	if err != nil {
 		return nil, err
 	}

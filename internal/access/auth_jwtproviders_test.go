@@ -56,7 +56,7 @@ func TestKeySetWithUnusableParts(t *testing.T) {
 	const unusable = `[{"kty": "RSA", "kid": "a"}, {"kty": "EC", "crv": "P-256", "x": "!", "y": "!"}, {"kty": 7}, {"kty": "new"}, `
 	set := strings.Replace(string(keySet(t, map[string]crypto.Signer{"good": key})), "[", unusable, 1)
 	file := filepath.Join(t.TempDir(), "keys.json")
-	if err := os.WriteFile(file, []byte(set), 0o600); err != nil {
+	if err := os.WriteFile(file, []byte("\ufeff"+set), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	accepts := func(l *Authenticator, id string) bool {

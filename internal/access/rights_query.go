@@ -90,7 +90,7 @@ func (q *PermissionQuery) Evaluate(file, text string) (d Decision, err error) {
 	if file != "" {
 		set, err = ParseRules([]byte(text), file)
 	}
-	if err != nil {
+	if set == nil {
 		return d, err
 	}
 	client := q.Client
