@@ -66,8 +66,8 @@ func (q *PermissionQuery) AddUser(f *users.File) {
 	}
 }
 
-// Evaluate checks the query against the text of a rules file. If file is "", a node with users applies
-// rules.Defaults, and any other node allows everything.
+// Evaluate checks the query against the text of a rules file. If file is "", a node with users
+// applies rules.Defaults, and any other node allows everything.
 func (q *PermissionQuery) Evaluate(file, text string) (d Decision, err error) {
 	name := cmp.Or(q.Publish, q.Receive, SubscribeOperation(q.Subscribe, 0).Topic)
 	switch {

@@ -108,8 +108,8 @@ type JWT struct {
 	GroupsClaim string `yaml:"groups_claim" reload:"yes"`
 
 	// How to read a groups claim that is one string: as one name (none), or as names separated by a
-	// space or a comma. With unknown, a token is refused if that string contains either, except that
-	// the claims scope and scp are split at spaces. Set the same value on every node.
+	// space or a comma. With unknown, a token is refused if that string contains either, except
+	// that the claims scope and scp are split at spaces. Set the same value on every node.
 	GroupsSeparator string `yaml:"groups_separator" one:"unknown|none|space|comma" reload:"yes" scope:"node"`
 }
 
