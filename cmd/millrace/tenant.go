@@ -176,15 +176,15 @@ func tenantDeleteCommand() *cobra.Command {
 connector backlogs, diagnostics and traffic counters. The command shows what the tenant has, and asks
 for confirmation. The cluster finishes the deletion even if this command or a node is interrupted.
 
-Afterwards, the name is free. A device whose token, certificate or database row is still valid would
-create the tenant again, so revoke those first, or pass --keep-suspended.
+Afterwards, the name stays suspended, so that a device whose token, certificate or database row is
+still valid cannot create the tenant again. To free the name, run "millrace tenant resume".
 
 Backups keep the tenant's data, and so do the logs on disk until they are compacted. See
 docs/security/tenants.md.`,
-		Example: "  millrace tenant delete acme\n  millrace tenant delete acme --yes --keep-suspended",
+		Example: "  millrace tenant delete acme\n  millrace tenant delete acme --yes --keep-suspended=false    # and free the name",
 	}
 	c.Flags().BoolVarP(&yes, "yes", "y", false, "skip the confirmation prompt")
-	c.Flags().BoolVar(&keepSuspended, "keep-suspended", false, "keep refusing the tenant's clients afterwards")
+	c.Flags().BoolVar(&keepSuspended, "keep-suspended", true, "refuse the tenant's clients until it is resumed")
 	return q.bind(c, func(args []string) error {
 		t, err := q.callTenant(http.MethodGet, args[0], "", nil)
 		if err != nil {
@@ -208,7 +208,7 @@ docs/security/tenants.md.`,
 
 // stateAfterDeletion explains the states other than admin.TenantDeleted.
 var stateAfterDeletion = map[string]string{
-	admin.TenantSuspended: "; the name stays suspended",
+	admin.TenantSuspended: `; the name stays suspended until you run "millrace tenant resume"`,
 	admin.TenantActive:    ", but a client or a backend is already using the name again",
 }
 

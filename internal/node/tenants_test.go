@@ -329,6 +329,19 @@ func TestSuspensionAppliesToEveryLoginMethod(t *testing.T) {
 	expect(mqtt.Success)
 }
 
+func TestDeletedTenantStaysSuspended(t *testing.T) {
+	r := newTenantRig(t, func(c *config.Config) { c.Access.Tenant = "${tenant}" })
+	if _, body := r.request("", "DELETE tenants/a"); !strings.Contains(body, `"state":"suspended"`) {
+		t.Fatal(body)
+	}
+	r.request("", `PUT users/anna {"password":"anna","tenant":"a"}`)
+	if _, code := r.connect(persistentLogin("door", "anna")); code != mqtt.Banned {
+		t.Errorf("a client of the deleted tenant gets %v", code)
+	}
+	r.request("", "POST tenants/a/resume")
+	r.join(persistentLogin("door", "anna"))
+}
+
 func TestTenantDeletionKeepsCertificatesOut(t *testing.T) {
 	r := newTenantRig(t, nil)
 	if status, body := r.request("", "DELETE tenants/a?keep_suspended=true"); status != http.StatusConflict {
@@ -336,7 +349,7 @@ func TestTenantDeletionKeepsCertificatesOut(t *testing.T) {
 	}
 	r.cfg.Access.Tenant = "${tenant}"
 	r.mustReload()
-	if _, body := r.request("", "DELETE tenants/a"); !strings.Contains(body, `"state":"deleted"`) {
+	if _, body := r.request("", "DELETE tenants/a?keep_suspended=false"); !strings.Contains(body, `"state":"deleted"`) {
 		t.Fatal(body)
 	}
 	if _, code := r.connect(wire.Connect{ClientID: "door"}, r.issue("anna")); code == mqtt.Success {
@@ -372,7 +385,7 @@ func TestDeletedTenantLeavesNothingWithABackend(t *testing.T) {
 			t.Fatalf("got %d %s", status, body)
 		}
 	}
-	if _, body := r.request("", "DELETE tenants/a"); !strings.Contains(body, `"state":"deleted"`) {
+	if _, body := r.request("", "DELETE tenants/a?keep_suspended=false"); !strings.Contains(body, `"state":"deleted"`) {
 		t.Fatal(body)
 	}
 	backend = r.join(persistentLogin("backend", "ops"))

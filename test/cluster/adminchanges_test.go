@@ -339,6 +339,8 @@ func (r *adminRig) checkTenants() {
 	r.change("DELETE tenants/acme?wait=1m", "")
 	r.expectToken(key.Token, http.StatusUnauthorized)
 	r.expect("retained/message?topic=$tenants/acme/open/meter", "not_found")
+	r.expect("tenants/acme", `"suspended"`)
+	r.change("POST tenants/acme/resume", "")
 	r.expect("tenants/acme", "not_found")
 }
 

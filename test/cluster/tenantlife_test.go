@@ -28,7 +28,7 @@ func TestDeletedTenantLeavesNothing(t *testing.T) {
 	first := c.indexOfNode(t, 1)
 	other := (first + 1) % 3
 	c.kill(first)
-	c.callAPI(within(t), other, http.MethodDelete, "/api/v1/tenants/acme?wait=0s", "")
+	c.callAPI(within(t), other, http.MethodDelete, "/api/v1/tenants/acme?wait=0s&keep_suspended=false", "")
 	c.awaitOutput(t, other, "tenant show acme", "has not confirmed the deletion")
 	c.up(first)
 	c.awaitOutput(t, other, "tenant show acme", "not found")

@@ -272,7 +272,7 @@ func (r *sequenceRun) command(s Step) (*model.Operation, func() model.Outcome) {
 		for _, c := range r.clients {
 			names = append(names, c.Name)
 		}
-		return m.DeleteTenant(sequenceTenant, names, slices.Concat(sequenceTopics, quietTopics)), call(http.MethodDelete, "tenants/"+sequenceTenant+"?wait=50s", nil)
+		return m.DeleteTenant(sequenceTenant, names, slices.Concat(sequenceTopics, quietTopics)), call(http.MethodDelete, "tenants/"+sequenceTenant+"?wait=50s&keep_suspended=false", nil)
 	case setRules:
 		return m.SetRules(s.Denial), func() model.Outcome { return r.setRules(s.Denial) }
 	case publishToAPI:

@@ -309,7 +309,7 @@ func (a *api) resumeTenant(ctx context.Context, in *TenantParams) (d TenantDetai
 
 func (a *api) deleteTenant(ctx context.Context, in *struct {
 	TenantParams
-	KeepSuspended bool   `query:"keep_suspended" doc:"Keep refusing the tenant's clients afterwards. Otherwise a device whose token, certificate or database row is still valid creates the tenant again."`
+	KeepSuspended bool   `query:"keep_suspended" default:"true" doc:"Whether to refuse the tenant's clients until it is resumed. Otherwise a device whose token, certificate or database row is still valid creates the tenant again."`
 	Wait          string `query:"wait" default:"15s" doc:"How long to wait for the deletion, at most 1m. If it takes longer, the response has the state 'deleting'."`
 }) (d TenantDetail, err error) {
 	wait, err := config.ParseDuration(in.Wait)
