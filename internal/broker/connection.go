@@ -65,6 +65,7 @@ type rareConnectionFields struct {
 	handshake   *handshake         // set between CONNECT and CONNACK
 	login       *pendingLogin      // set while Access.Connect runs
 	lookup      *sourceLookup      // set while the connection waits for an authorization source
+	steps       *filterSteps       // set while a large SUBSCRIBE or UNSUBSCRIBE is handled
 	peer        *ClientIdentity    // nil if the broker has no Access
 	user        string
 	exchange    *session.AuthExchange  // nil unless enhanced authentication is used
@@ -166,7 +167,7 @@ func (c *Connection) readPackets(w *Worker, b []byte) (int, error) {
 		w.current.burst.follows = false
 		c.trackInput(w, b[used:used+size])
 		err = c.handlePacket(w, h, body)
-		if err == session.ErrQuota || err == errLookupPending || err == errLeaseExpired || err == errRateDebt {
+		if err == session.ErrQuota || err == errLookupPending || err == errLeaseExpired || err == errRateDebt || err == errMoreSteps {
 			c.leaveUnread(h, err)
 			break
 		}
@@ -196,7 +197,7 @@ func (c *Connection) readPackets(w *Worker, b []byte) (int, error) {
 	return used, nil
 }
 
-// leaveUnread pauses reading before a PUBLISH or SUBSCRIBE, which will be parsed again.
+// leaveUnread pauses reading before a PUBLISH, SUBSCRIBE or UNSUBSCRIBE that will be parsed again.
 func (c *Connection) leaveUnread(h mqtt.Header, cause error) {
 	if isQoS0 := h.Type == mqtt.PUBLISH && h.Flags>>1&3 == 0; c.tracking == trackedHere && !isQoS0 {
 		c.rare.tracker.RemoveLastRequest()
@@ -232,7 +233,7 @@ func (c *Connection) checkHeader(h mqtt.Header) error {
 	if uint64(h.Size)+uint64(h.Remaining) > uint64(limit) {
 		return &mqtt.Error{Code: mqtt.PacketTooLarge, Reason: nameSetting(fmt.Sprintf("packet size of %d bytes exceeds the maximum", h.Len()), setting, limit)}
 	}
-	if h.Len() > maxControlPacket && h.Type != mqtt.PUBLISH && h.Type != mqtt.CONNECT {
+	if h.Len() > maxControlPacket && !mayBeLarge(h.Type) {
 		return errControlPacket
 	}
 	return nil
@@ -253,13 +254,7 @@ func (c *Connection) handlePacket(w *Worker, h mqtt.Header, body []byte) error {
 	case mqtt.PUBLISH:
 		return c.onPublish(w, h, body)
 	case mqtt.SUBSCRIBE, mqtt.UNSUBSCRIBE:
-		if err := c.checkFilterCount(h.Type, body); err != nil {
-			return err
-		}
-		if h.Type == mqtt.SUBSCRIBE {
-			return c.onSubscribe(w, h, body)
-		}
-		return c.onUnsubscribe(w, h, body)
+		return c.onFilters(w, h, body)
 	case mqtt.PINGREQ:
 		return c.onPing(w, h, body)
 	case mqtt.DISCONNECT:

@@ -77,14 +77,18 @@ func (c *Connection) prepareSubscribe(p *mqtt.Subscribe) error {
 
 var errTooManyFilters = &mqtt.Error{Code: mqtt.QuotaExceeded, Reason: "the SUBSCRIBE has more filters than max_subscriptions allows"}
 
-// maxFiltersPerPacket returns about how many filters of one SUBSCRIBE the authorization sources are
-// asked. The rest are refused with errTooManyFilters.
+// maxFiltersPerPacket returns about how many filters of one SUBSCRIBE, or of its current step, the
+// authorization sources are asked. The rest are refused with errTooManyFilters.
 func (c *Connection) maxFiltersPerPacket() int {
 	const deniedFilters = 16
 	if c.client.readRare().sources == nil || c.client.sess.Limits().MaxSubscriptions == 0 {
 		return math.MaxInt
 	}
-	return c.client.sess.Limits().MaxSubscriptions + deniedFilters
+	limit := c.client.sess.Limits().MaxSubscriptions + deniedFilters
+	if s := c.currentSteps(); s != nil {
+		return max(0, limit-len(s.codes))
+	}
+	return limit
 }
 
 func (c *Connection) lookUpForPacket(sources *access.SourceRights, ops []access.Operation) error {

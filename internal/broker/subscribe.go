@@ -71,7 +71,13 @@ func (c *Connection) onSubscribe(w *Worker, h mqtt.Header, body []byte) error {
 		w.queues.Subscribe(c, p, append(ofQueues, ofBacklogs...), slices.Clone(ack.Codes))
 		return nil
 	}
-	c.answerAfterBoundaries(w, ack, (*Connection).subackAfterPropagation, done)
+	if c.currentSteps() != nil { // an earlier step may have added a consumer
+		done = afterSuback(p.PacketID)
+	}
+	var isComplete bool
+	if ack.Codes, isComplete = c.collectCodes(ack.Codes); isComplete {
+		c.answerAfterBoundaries(w, ack, (*Connection).subackAfterPropagation, done)
+	}
 	return nil
 }
 
@@ -98,8 +104,14 @@ func (c *Connection) subackFailure(code mqtt.ReasonCode) mqtt.ReasonCode {
 }
 
 // Suback sends ack once the subscriptions are on disk and known to the other nodes, and their
-// replays from history are ready to start. It then runs the callback.
+// replays from history are ready to start. It then runs the callback. If the packet has more steps,
+// Suback only records the reason codes and runs the callback.
 func (c *Connection) Suback(w *Worker, ack *mqtt.Suback, done func()) {
+	var isComplete bool
+	if ack.Codes, isComplete = c.collectCodes(ack.Codes); !isComplete {
+		done()
+		return
+	}
 	start := afterSuback(ack.PacketID)
 	c.answerAfterBoundaries(w, ack, (*Connection).subackAfterPropagation, func(c *Connection, w *Worker) {
 		done()
@@ -415,7 +427,10 @@ func (c *Connection) onUnsubscribe(w *Worker, h mqtt.Header, body []byte) error 
 			w.b.Events.announceFilter(w, c, f, -1)
 		}
 	}
-	c.replyAfterCommit(w, ack, nil)
+	var isComplete bool
+	if ack.Codes, isComplete = c.collectCodes(ack.Codes); isComplete {
+		c.replyAfterCommit(w, ack, nil)
+	}
 	return nil
 }
 

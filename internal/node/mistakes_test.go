@@ -1,6 +1,7 @@
 package node_test
 
 import (
+	"bytes"
 	"encoding/binary"
 	"fmt"
 	"os"
@@ -61,7 +62,7 @@ func TestSmallPartsOfAPacketAreLimited(t *testing.T) {
 				t.Errorf("%v lacks the reason that keeps connectors from retrying", ack)
 			}
 		}
-		filters := make([]wire.Sub, 10_001)
+		filters := make([]wire.Sub, 100_001)
 		for i := range filters {
 			filters[i].Filter = "t"
 		}
@@ -73,8 +74,50 @@ func TestSmallPartsOfAPacketAreLimited(t *testing.T) {
 		for _, kind := range []mqtt.Type{mqtt.SUBSCRIBE, mqtt.UNSUBSCRIBE, mqtt.PUBREL} {
 			c = wire.Dial(t, "tcp", r.mqtt, 5, "hostile")
 			c.Join(wire.Connect{ClientID: "hostile", Clean: true})
-			c.Write(binary.AppendUvarint([]byte{byte(kind)<<4 | 2}, 1<<20)) // only the header
+			const size = 1 << 20
+			c.Write(binary.AppendUvarint([]byte{byte(kind)<<4 | 2}, size+5))
+			if kind != mqtt.PUBREL { // its header is enough
+				c.Write(append(binary.AppendUvarint([]byte{0, 1}, size), make([]byte, size)...)) // only properties
+			}
 			c.Refused(0x95)
+		}
+	})
+}
+
+// MQTT.js repeats all its subscriptions in one packet after a reconnect.
+func TestOnePacketCarriesAllFiltersOfAClient(t *testing.T) {
+	withRunningNode(t, config(t), func(r *adminRig, _ *millrace.Node) {
+		c := wire.Dial(t, "tcp", r.mqtt, 5, "scada")
+		c.Join(wire.Connect{ClientID: "scada", Props: []wire.Prop{wire.Num(0x11, 3600)}})
+		const count, refused = 12_000, 7000
+		filters, names, want := make([]wire.Sub, count), make([]string, count), make([]byte, count)
+		for i := range names {
+			names[i], want[i] = fmt.Sprintf("plant/%0100d", i), byte(i%2)
+		}
+		names[1], names[3001], names[count-1] = "$queue/first", "$share/g/middle", "$queue/last"
+		names[refused], want[refused] = "$queue/not a name", 0x8F
+		for i := range filters {
+			filters[i] = wire.Sub{Filter: names[i], Options: byte(i % 2)}
+		}
+		c.Write(wire.Subscribe(5, c.ID(), filters))
+		if got := c.Await(wire.SUBACK).Codes; !bytes.Equal(got, want) {
+			t.Fatalf("the %d reason codes differ", len(got))
+		}
+		sender := wire.Dial(t, "tcp", r.mqtt, 5, "sender")
+		sender.Join(wire.Connect{ClientID: "sender", Clean: true})
+		for _, topic := range []string{"$queue/first", "middle", names[11_001], "$queue/last"} {
+			sender.Publish(wire.Publish{Topic: topic, Payload: topic, QoS: 1})
+			if m := c.Await(wire.PUBLISH); m.Topic != topic {
+				t.Fatalf("got %v, want %s", m, topic)
+			} else {
+				c.Acknowledge(m)
+			}
+		}
+		c.Write(wire.Unsubscribe(5, c.ID(), names))
+		clear(want)
+		want[refused] = 0x11
+		if got := c.Await(wire.UNSUBACK).Codes; !bytes.Equal(got, want) {
+			t.Fatalf("the %d reason codes of the UNSUBACK differ", len(got))
 		}
 	})
 }
