@@ -99,6 +99,9 @@ func describeReload(r *admin.Reloaded) string {
 		if len(n.Unapplied) > 0 {
 			lines = append(lines, n.Node+": not applied: "+strings.Join(n.Unapplied, ", "))
 		}
+		if n.KeptConnections > 0 {
+			lines = append(lines, n.Node+": "+admin.DescribeKeptConnections(n.KeptConnections))
+		}
 		if n.Invalid != "" {
 			lines = append(lines, n.Node+": invalid: "+n.Invalid)
 		}

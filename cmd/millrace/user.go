@@ -33,6 +33,7 @@ type userOptions struct {
 	generate  bool
 	scram     bool
 	c         *cobra.Command
+	affected  admin.AffectedConnections // by the last upload
 }
 
 func userCommand() *cobra.Command {
@@ -140,6 +141,7 @@ func (u *userOptions) apply(b *users.Batch) error {
 		if err == nil && isFirst {
 			fmt.Fprintln(u.c.ErrOrStderr(), firstUserNotice)
 		}
+		u.reportConnections(b.OldPassword)
 		return err
 	}
 	if err := os.MkdirAll(filepath.Dir(u.path), 0o700); err != nil {
@@ -172,19 +174,6 @@ func userAddCommand() *cobra.Command {
 	c.Flags().StringSliceVarP(&user.Groups, "group", "g", nil, "add the user to this `group` (repeatable)")
 	c.Flags().StringVar(&user.Tenant, "tenant", "", "confine the user's clients to this `tenant`; * gives a backend access to all tenants")
 	c.Flags().BoolVar(&user.Superuser, "superuser", false, "make the user a superuser, which bypasses all ACL rules")
-	return c
-}
-
-func userPasswordCommand() *cobra.Command {
-	u := new(userOptions)
-	c := u.bind(&cobra.Command{
-		Use:   "passwd NAME...",
-		Short: "Change a user's password",
-		Args:  argRange(1, math.MaxInt),
-	}, func(names []string) error {
-		return u.setPasswords(&users.Batch{Mode: users.ImportUpdate, Columns: []string{"username", "password_hash"}, Rows: userRows(names, users.User{})})
-	})
-	u.addPasswordFlags(c)
 	return c
 }
 

@@ -39,6 +39,7 @@ func userImportCommand() *cobra.Command {
 	u := new(userOptions)
 	var o users.ImportOptions
 	var output string
+	var keepOld, revokeOld bool
 	c := u.bind(&cobra.Command{
 		Use:   "import FILE",
 		Short: "Create, update or remove many users from a CSV file",
@@ -52,7 +53,10 @@ semicolon or a tab.
 For users from EMQX, with the columns user_id, password_hash, salt and is_superuser, name the
 algorithm with --hex-hash.
 
-A password in the file takes tens of milliseconds to hash, unless you pass --fast-hash.`,
+A password in the file takes tens of milliseconds to hash, unless you pass --fast-hash.
+
+A new password applies from the next login, because the file may only repeat the current one. The
+command prints how many connections stay open. To close them, pass --revoke-old.`,
 		Example: "  millrace user import devices.csv --generate > passwords.csv\n  millrace user import stolen.csv --mode remove",
 		Args:    argRange(1, 1),
 	}, func(args []string) error {
@@ -62,12 +66,14 @@ A password in the file takes tens of milliseconds to hash, unless you pass --fas
 		b, err := u.readBatch(args[0], o)
 		if err == nil && len(b.Rows) > 0 {
 			u.warnAboutMosquitto(hasOnlyMosquittoHashes(b))
+			b.OldPassword = chooseOldPassword(keepOld, revokeOld)
 			err = u.apply(b)
 		}
 		if err != nil {
 			return err
 		}
 		result := admin.DescribeImport(b)
+		result.AffectedConnections = u.affected
 		if output == "json" {
 			return json.NewEncoder(u.c.OutOrStdout()).Encode(result)
 		}
@@ -88,6 +94,9 @@ A password in the file takes tens of milliseconds to hash, unless you pass --fas
 	c.Flags().BoolVar(&o.Generate, "generate", false, "generate a password for each row without one, and print them as CSV")
 	c.Flags().StringVar(&o.HexHash, "hex-hash", "", "`algorithm` of hexadecimal hashes: sha256 or sha512 with the position of the salt (:prefix, :suffix or :disable), or PBKDF2 as in pbkdf2-sha256:4096")
 	c.Flags().BoolVar(&o.FastHash, "fast-hash", false, "store the file's passwords with the fast hash; they must be random and at least 20 characters long")
+	c.Flags().BoolVar(&keepOld, "keep-old", false, "also accept each replaced password, until an import with --revoke-old")
+	c.Flags().BoolVar(&revokeOld, "revoke-old", false, "refuse the users' old passwords, also those of a rotation, and disconnect the clients that use them")
+	c.MarkFlagsMutuallyExclusive("keep-old", "revoke-old")
 	c.Flags().StringVarP(&output, "output", "o", "text", "output `format`: text or json")
 	return c
 }
@@ -134,13 +143,16 @@ func (u *userOptions) upload(b *users.Batch) error {
 	defer body.Close()
 	// The goroutine exits when body is closed.
 	go func() { w.CloseWithError(cmp.Or(b.WriteCSV(w), context.Cause(ctx))) }()
-	response, err := u.node.request(context.WithoutCancel(ctx), http.MethodPost, "/api/v1/user-import?mode="+string(b.Mode), body)
+	query := url.Values{"mode": {string(b.Mode)}, "old_password": {string(cmp.Or(b.OldPassword, users.KeepConnections))}}
+	response, err := u.node.request(context.WithoutCancel(ctx), http.MethodPost, "/api/v1/user-import?"+query.Encode(), body)
 	if failure, ok := errors.AsType[*apiError](err); ok && b.Rows[0].Line == 0 {
 		failure.Message = linePrefix.ReplaceAllString(failure.Message, "")
 	}
 	if err != nil {
 		return err
 	}
+	// The batch is applied, so an unreadable report must not cost the generated passwords.
+	_ = json.NewDecoder(response.Body).Decode(&u.affected)
 	return response.Body.Close()
 }
 

@@ -45,12 +45,15 @@ func (pa *passwordAuth) cachedVerdict(u *users.User, p *ClientIdentity, password
 		return pass, true
 	case password == nil || u.Hash == "":
 		return deny, true
-	case u.Hash.IsFast():
-		return pa.decide(u, p, u.Hash.Verify(password)), true
 	}
-	right, known := pa.cache.lookup(pa.cache.keyFor(u.Hash, password))
-	if !known {
+	var right bool
+	if u.Hash.IsFast() {
+		right = u.Hash.Verify(password)
+	} else if right, known = pa.cache.lookup(pa.cache.keyFor(u.Hash, password)); !known {
 		return pass, false
+	}
+	if !right && u.OldHash != "" {
+		return pa.cachedVerdict(u.WithOldPassword(), p, password)
 	}
 	return pa.decide(u, p, right), true
 }
@@ -63,6 +66,9 @@ func (pa *passwordAuth) verify(u *users.User, p *ClientIdentity, password []byte
 	}
 	right := u.Hash.Verify(password)
 	pa.cache.store(pa.cache.keyFor(u.Hash, password), right)
+	if !right && u.OldHash != "" {
+		return pa.verify(u.WithOldPassword(), p, password)
+	}
 	return pa.decide(u, p, right)
 }
 
@@ -70,7 +76,7 @@ func (pa *passwordAuth) decide(u *users.User, p *ClientIdentity, right bool) log
 	if !right || u.ClientID() != "" && u.ClientID() != p.ClientID {
 		return deny
 	}
-	p.Groups, p.Superuser = u.Groups, u.Superuser
+	p.Groups, p.Superuser, p.Generation = u.Groups, u.Superuser, u.Generation
 	return allow
 }
 

@@ -33,6 +33,7 @@ type ClientIdentity struct {
 	// The following fields are set by authentication.
 
 	Method        Method
+	Generation    uint16    // of the password; see users.User.Generation
 	HasAllTenants bool      // the client has the tenant *; Tenant is then empty
 	Tenant        tenant.ID // see Authenticator.AssignTenant
 	Groups        []string
@@ -75,6 +76,9 @@ const (
 
 // usesPasswordFile reports whether the client's user, with its groups, is in the password file.
 func (m Method) usesPasswordFile() bool { return m == ByPassword || m == BySCRAM }
+
+// HasBuiltInUser reports whether the client has logged in with the password of a built-in user.
+func (i *ClientIdentity) HasBuiltInUser() bool { return i.Method.usesPasswordFile() }
 
 // IsAuthenticated reports whether an authentication method verified the client. It is false for
 // anonymous clients.

@@ -2,6 +2,7 @@ package access
 
 import (
 	"crypto/x509"
+	"encoding/binary"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -29,6 +30,7 @@ type encodedIdentity struct {
 	User             string            `json:",omitzero"`
 	Tenant           string            `json:",omitzero"`
 	Method           Method            `json:",omitzero"`
+	Generation       uint16            `json:",omitzero"`
 	RequiredSources  SourceSet         `json:",omitzero"`
 	Chains           [][][]byte        `json:",omitzero"` // DER
 	Groups           []string          `json:",omitzero"`
@@ -51,7 +53,7 @@ func (aut *Authenticator) EncodeIdentity(p *ClientIdentity) ([]byte, error) {
 // Encode encodes the identity of an authenticated client for another node.
 func (i *ClientIdentity) Encode() ([]byte, error) {
 	t := encodedIdentity{
-		Listener: i.Listener, Version: i.Version, ClientID: i.ClientID, User: i.User, Tenant: string(i.Tenant), Method: i.Method,
+		Listener: i.Listener, Version: i.Version, ClientID: i.ClientID, User: i.User, Tenant: string(i.Tenant), Method: i.Method, Generation: i.Generation,
 		Groups: i.Groups, Superuser: i.Superuser, Attributes: i.Attributes, Rules: i.Rules, Expires: i.Expires, RequiredSources: i.RequiredSources,
 	}
 	if i.HasAllTenants {
@@ -75,7 +77,7 @@ func (i *ClientIdentity) Encode() ([]byte, error) {
 
 // names returns the string fields of the binary form, in wire order. The binary form starts with
 // one byte each for the Method, the MQTT version and RequiredSources. Each string follows,
-// prefixed with its length as a uvarint.
+// prefixed with its length as a uvarint. Generation is a last uvarint, unless it is 0.
 func (i *encodedIdentity) names() [5]*string {
 	return [...]*string{&i.Listener, &i.Remote, &i.ClientID, &i.User, &i.Tenant}
 }
@@ -84,6 +86,9 @@ func (i *encodedIdentity) appendPlain(b []byte) []byte {
 	b = append(b, byte(i.Method), byte(i.Version), byte(i.RequiredSources))
 	for _, s := range i.names() {
 		b = wire.AppendBytes(b, *s)
+	}
+	if i.Generation != 0 {
+		b = binary.AppendUvarint(b, uint64(i.Generation))
 	}
 	return b
 }
@@ -102,6 +107,9 @@ func (i *encodedIdentity) decode(b []byte) error {
 	for _, s := range i.names() {
 		*s = r.Text()
 	}
+	if len(r.Rest) > 0 {
+		i.Generation = uint16(r.Uvarint())
+	}
 	if r.Bad {
 		return errMalformedIdentity
 	}
@@ -118,7 +126,7 @@ func (aut *Authenticator) DecodeIdentity(b []byte) (*ClientIdentity, error) {
 	p := &ClientIdentity{
 		Listener: t.Listener, Version: t.Version, ClientID: t.ClientID, User: t.User, Tenant: tenantID(t.Tenant), Method: t.Method, Forwarded: true,
 		Groups: t.Groups, Superuser: t.Superuser, Attributes: t.Attributes, Rules: t.Rules, Expires: t.Expires,
-		HasAllTenants: t.Tenant == users.AllTenants, RequiredSources: t.RequiredSources,
+		HasAllTenants: t.Tenant == users.AllTenants, RequiredSources: t.RequiredSources, Generation: t.Generation,
 	}
 	if at, err := netip.ParseAddrPort(t.Remote); err == nil {
 		p.Remote = net.TCPAddrFromAddrPort(at)

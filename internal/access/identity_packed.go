@@ -37,15 +37,16 @@ const (
 	authorBitsEnd
 )
 
-// Offsets of the values that follow the author. The port takes two bytes, and the size of the
-// groups that a message omits takes four.
+// Offsets of the values that follow the author. The port and the password's generation take two
+// bytes each, and the size of the groups that a message omits takes four.
 const (
 	loginMethodAt = iota
 	loginVersionAt
 	loginFlagsAt
 	loginPortAt
-	loginOmittedAt = loginPortAt + 2
-	loginSize      = loginOmittedAt + 4
+	loginGenerationAt = loginPortAt + 2
+	loginOmittedAt    = loginGenerationAt + 2
+	loginSize         = loginOmittedAt + 4
 )
 
 // Bits at loginFlagsAt.
@@ -96,7 +97,7 @@ func (i *ClientIdentity) appendPacked(dst []byte) []byte {
 		port = uint16(tcp.Port)
 	}
 	dst = binary.BigEndian.AppendUint16(append(dst, byte(i.Method), byte(i.Version), flags), port)
-	return binary.BigEndian.AppendUint32(dst, uint32(omitted))
+	return binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint16(dst, i.Generation), uint32(omitted))
 }
 
 // Pack returns the packed form of an identity, or "" if Unpack could not restore all of it. That is
@@ -125,10 +126,11 @@ func (p PackedIdentity) Unpack() *ClientIdentity {
 	i := &ClientIdentity{
 		Listener: c.Listener, ClientID: c.ID, User: c.User, Tenant: tenant.ID(c.Tenant), Groups: c.Groups,
 		Method: Method(login[loginMethodAt]), Version: mqtt.Version(login[loginVersionAt]),
-		Superuser: flags&loginIsSuperuser != 0, Forwarded: flags&loginIsForwarded != 0, HasAllTenants: flags&loginHasAllTenants != 0,
+		Generation: binary.BigEndian.Uint16([]byte(login[loginGenerationAt:loginOmittedAt])),
+		Superuser:  flags&loginIsSuperuser != 0, Forwarded: flags&loginIsForwarded != 0, HasAllTenants: flags&loginHasAllTenants != 0,
 	}
 	if c.Address.IsValid() {
-		i.Remote = net.TCPAddrFromAddrPort(netip.AddrPortFrom(c.Address, binary.BigEndian.Uint16([]byte(login[loginPortAt:loginOmittedAt]))))
+		i.Remote = net.TCPAddrFromAddrPort(netip.AddrPortFrom(c.Address, binary.BigEndian.Uint16([]byte(login[loginPortAt:loginGenerationAt]))))
 	}
 	return i
 }

@@ -24,7 +24,7 @@ func TestPackedIdentityRoundTrip(t *testing.T) {
 	full := &ClientIdentity{
 		Listener: "tls", Remote: net.TCPAddrFromAddrPort(netip.MustParseAddrPort("[2001:db8::1]:65535")), Version: mqtt.V311,
 		ClientID: strings.Repeat("c", 20_000), User: "anna", Forwarded: true, Method: BySCRAM, HasAllTenants: true, Tenant: "acme",
-		Groups: []string{"a", "b", "c", "d", "e"}, Superuser: true,
+		Groups: []string{"a", "b", "c", "d", "e"}, Superuser: true, Generation: 300,
 	}
 	for _, who := range []*ClientIdentity{deviceIdentity("d"), full, {Method: ByPassword}} {
 		packed := who.Pack(nil)

@@ -16,6 +16,7 @@ var ErrExpired = &mqtt.Error{Code: mqtt.MaximumConnectTime, Reason: "the credent
 var (
 	errUserRemoved   = &mqtt.Error{Code: mqtt.NotAuthorized, Reason: "the user was removed"}
 	errUserDisabled  = &mqtt.Error{Code: mqtt.NotAuthorized, Reason: "the user is disabled"}
+	errOldPassword   = &mqtt.Error{Code: mqtt.NotAuthorized, Reason: "the password was changed"}
 	errOtherClientID = &mqtt.Error{Code: mqtt.NotAuthorized, Reason: "the user is bound to another client identifier"}
 	errLoginChanged  = &mqtt.Error{Code: mqtt.NotAuthorized, Reason: "the authentication settings have changed; connect again"}
 	errSourceMissing = &mqtt.Error{Code: mqtt.ImplementationSpecificError, Reason: "the session's node has weaker authorization settings; configure the same sources on all nodes"}
@@ -56,6 +57,8 @@ func (aut *Authenticator) Review(p *ClientIdentity) (*ClientIdentity, error) {
 	switch {
 	case err != nil:
 		return nil, err
+	case u != nil && !u.AcceptsGeneration(p.Generation):
+		return nil, errOldPassword
 	case u != nil && !u.AllowsTenant(p.Tenant):
 		return nil, errTenantChanged
 	case u == nil || u.Superuser == p.Superuser && slices.Equal(u.Groups, p.Groups):

@@ -317,6 +317,17 @@ func needsIdentity(p *ClientIdentity) bool {
 		len(p.Groups) > 0 || len(p.Attributes) > 0 || p.Chains != nil || p.Tenant != "" || p.HasAllTenants || p.RequiredSources != 0
 }
 
+// CountPasswordLogins returns the number of connected clients whose sessions this node serves, that
+// have logged in as a built-in user, and that match.
+func (ac *AccessControl) CountPasswordLogins(matches func(*ClientIdentity) bool) (count int) {
+	ac.b.clients.each(func(c *Client) {
+		if who := c.identity(); who != nil && who.HasBuiltInUser() && matches(who) && c.connection() != nil {
+			count++
+		}
+	})
+	return count
+}
+
 // PendingLogins returns the number of clients whose authentication is queued or in progress.
 func (ac *AccessControl) PendingLogins() int {
 	ac.logins.mu.Lock()

@@ -93,7 +93,7 @@ func (n *Node) reloadWith(cfg *config.Config, loadErr error, ignoresEdits bool) 
 	defer n.removeReplacedUsers()
 	n.reload.Lock()
 	defer n.reload.Unlock()
-	previous := n.own.Load().Config
+	previous, oldFile, oldUsers := n.own.Load().Config, n.applied.users, n.access.CopyUsers()
 	if err = loadErr; err == nil {
 		report, err = n.replaceOwn(cfg)
 	}
@@ -113,6 +113,9 @@ func (n *Node) reloadWith(cfg *config.Config, loadErr error, ignoresEdits bool) 
 	if err == nil {
 		n.reviewEdits(n.own.Load(), ignoresEdits)
 		report.Unapplied, report.Invalid = n.status.Load().Unapplied, n.status.Load().Invalid
+		if n.applied.users != oldFile {
+			report.KeptConnections = n.countKeptConnections(oldUsers)
+		}
 		n.logReload(&report)
 	} else {
 		failure = secrets.Mask(err.Error())
@@ -136,6 +139,9 @@ func (n *Node) logReload(report *admin.ReloadReport) {
 	}
 	for _, key := range report.RestartRequired {
 		n.log.Warn("changed setting requires a restart", "setting", key)
+	}
+	if report.KeptConnections > 0 {
+		n.log.Warn("connections stay open with a replaced password", "connections", report.KeptConnections)
 	}
 	n.warnIfUnapplied()
 	if len(report.Applied)+len(report.RestartRequired)+len(report.Unapplied) == 0 {

@@ -145,6 +145,15 @@ func (n *Node) EditUsers(ctx context.Context, change func(*users.File) error) er
 	}
 }
 
+// countKeptConnections returns the number of clients whose user had another password in previous.
+func (n *Node) countKeptConnections(previous *users.File) int {
+	current := n.access.CopyUsers()
+	return n.broker.Access.CountPasswordLogins(func(who *access.ClientIdentity) bool {
+		old, u := previous.Find(who.User), current.Find(who.User)
+		return old != nil && u != nil && u.ReplacesPassword(old) && u.AcceptsGeneration(who.Generation)
+	})
+}
+
 func (n *Node) explainFileChange() string {
 	if n.settings.IsStandalone {
 		return "edit the file with `millrace user --file`, and reload"

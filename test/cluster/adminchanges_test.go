@@ -270,7 +270,13 @@ func (r *adminRig) checkKeys() {
 func (r *adminRig) checkUsers() {
 	r.change("POST user-import", "username,password\nclara,old\n")
 	r.expectLogin("clara", "old", true)
+	thief := r.join(r.other, wire.Connect{Version: wire.V5, ClientID: "thief", Username: new("clara"), Password: new("old"), Props: []wire.Prop{wire.Num(0x11, 1)}})
+	r.change("PUT users/clara", `{"password": "new"}`)
+	expectClosed(thief)
+	device := r.join(r.other, wire.Connect{Version: wire.V5, ClientID: "of-clara", Username: new("clara"), Password: new("new"), Props: []wire.Prop{wire.Num(0x11, 1)}})
 	r.change("PUT users/clara", `{"password": "new", "groups": ["millrace-viewer"]}`)
+	device.Write(wire.Pingreq())
+	device.Expect(wire.PINGRESP)
 	r.expectLogin("clara", "old", false)
 	login := decodeAs[admin.LoggedIn](r, r.change("POST login", `{"user": "clara", "password": "new"}`))
 	r.expectToken(login.Token, http.StatusOK)

@@ -47,6 +47,8 @@ type Batch struct {
 	Mode    ImportMode
 	Columns []string // a subset of Columns; an existing user keeps its other fields
 	Rows    []BatchRow
+	// OldPassword applies to each existing user. The zero value is like KeepConnections.
+	OldPassword OldPassword
 }
 
 // BatchRow is one user of a Batch. With an empty Hash, an existing user keeps its password.
@@ -217,7 +219,9 @@ func (b *Batch) applyRow(f *File, u User) error {
 	case old != nil && b.Mode == ImportCreate:
 		return fmt.Errorf("user %s already exists; run millrace user passwd %[1]s to change the password, or import with the mode upsert", u.Name)
 	case old != nil:
-		u.Hash = cmp.Or(u.Hash, old.Hash)
+		if err := u.InheritPassword(old, b.OldPassword); err != nil {
+			return err
+		}
 		if !slices.Contains(b.Columns, "groups") {
 			u.Groups = old.Groups
 		}

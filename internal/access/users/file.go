@@ -26,6 +26,11 @@ type User struct {
 	Superuser bool
 	Tenant    string // a name, AllTenants, or "" to follow the settings
 
+	// Generation counts the changes of the password that close connections, and wraps around.
+	// OldHash is set during a rotation. See rotation.go.
+	Generation uint16
+	OldHash    PasswordHash
+
 	// IsFromFile is true unless the user was created through the admin API.
 	IsFromFile bool
 
@@ -55,6 +60,9 @@ func (u *User) String() string {
 		groups = append([]string{SuperuserGroup}, groups...)
 	}
 	line := u.Name + ":" + string(u.Hash)
+	if u.HasGeneration() {
+		return line + ":" + strings.Join(groups, ",") + ":" + u.Tenant + u.formatGeneration()
+	}
 	if len(groups) > 0 || u.Tenant != "" {
 		line += ":" + strings.Join(groups, ",")
 	}
@@ -104,6 +112,8 @@ func checkName(name string) error {
 	return nil
 }
 
+var errLineFormat = errors.New("expected NAME:HASH or NAME:HASH:GROUPS[:TENANT]")
+
 // parseUser parses one line of a password file. It returns nil for a blank line or a comment.
 func parseUser(line string) (*User, error) {
 	line = strings.TrimSpace(line)
@@ -111,13 +121,18 @@ func parseUser(line string) (*User, error) {
 		return nil, nil
 	}
 	fields := strings.Split(line, ":")
-	if len(fields) < 2 || len(fields) > 4 {
-		return nil, errors.New("expected NAME:HASH or NAME:HASH:GROUPS[:TENANT]")
+	if len(fields) < 2 || len(fields) > 6 {
+		return nil, errLineFormat
 	}
 	u := &User{Name: strings.TrimSpace(fields[0]), Hash: PasswordHash(strings.TrimSpace(fields[1]))}
-	if len(fields) == 4 {
+	if len(fields) > 4 {
+		if err := u.parseGeneration(fields[4:]); err != nil {
+			return nil, err
+		}
+	}
+	if len(fields) >= 4 {
 		u.Tenant = strings.TrimSpace(fields[3])
-		if u.Tenant == "" {
+		if u.Tenant == "" && len(fields) == 4 {
 			return nil, fmt.Errorf("user %s: the tenant is empty; give its name, or remove the last colon", u.Name)
 		}
 	}

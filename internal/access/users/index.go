@@ -24,7 +24,7 @@ type lineIndex struct {
 	sorted     []uint32 // offset of each user's line, sorted by name
 	// slots is a hash table with linear probing. A slot is 0, or the offset of a line plus 1.
 	slots []uint32
-	// profiles holds the groups and the tenant for each distinct text that follows a password hash.
+	// profiles holds the fields of each distinct text between a password hash and an old one.
 	profiles map[string]User
 }
 
@@ -74,22 +74,26 @@ func newLineIndex(text, file string) (*lineIndex, error) {
 // addProfile records the groups and the tenant of u, which was parsed from line. It copies them,
 // because connected clients keep them and must not keep an outdated text in memory.
 func (x *lineIndex) addProfile(line string, u *User) {
-	_, _, key := splitLine(line)
+	_, _, key, _ := splitLine(line)
 	if _, ok := x.profiles[key]; ok {
 		return
 	}
 	for i, group := range u.Groups {
 		u.Groups[i] = strings.Clone(group)
 	}
-	x.profiles[key] = User{Groups: slices.Clip(u.Groups), Superuser: u.Superuser, Tenant: strings.Clone(u.Tenant)}
+	x.profiles[key] = User{Groups: slices.Clip(u.Groups), Superuser: u.Superuser, Tenant: strings.Clone(u.Tenant), Generation: u.Generation}
 }
 
-// splitLine splits the valid line at the start of text. profile is what follows the hash.
-func splitLine(text string) (name, hash, profile string) {
+// splitLine splits the valid line at the start of text. profile is what lies between the hashes.
+func splitLine(text string) (name, hash, profile, oldHash string) {
 	line, _, _ := strings.Cut(text, "\n")
 	name, line, _ = strings.Cut(line, ":")
 	hash, profile, _ = strings.Cut(line, ":")
-	return strings.TrimSpace(name), strings.TrimSpace(hash), profile
+	const profileFields = 3
+	if strings.Count(profile, ":") == profileFields {
+		profile, oldHash, _ = strings.CutLast(profile, ":")
+	}
+	return strings.TrimSpace(name), strings.TrimSpace(hash), profile, strings.TrimSpace(oldHash)
 }
 
 func (x *lineIndex) nameAt(offset uint32) string {
@@ -98,9 +102,9 @@ func (x *lineIndex) nameAt(offset uint32) string {
 }
 
 func (x *lineIndex) userAt(offset uint32) User {
-	name, hash, profile := splitLine(x.text[offset:])
+	name, hash, profile, oldHash := splitLine(x.text[offset:])
 	u := x.profiles[profile]
-	u.Name, u.Hash, u.IsFromFile = name, PasswordHash(hash), x.isFromFile
+	u.Name, u.Hash, u.OldHash, u.IsFromFile = name, PasswordHash(hash), PasswordHash(oldHash), x.isFromFile
 	return u
 }
 

@@ -31,6 +31,7 @@ type ReloadReport struct {
 	Invalid         string            `json:"invalid,omitempty" doc:"Errors in those settings."`
 	Unavailable     map[string]string `json:"unavailable,omitempty" doc:"Features that lack a secret or file on this node, each with the error."`
 	Certificates    []string          `json:"certificates,omitempty" doc:"Listeners whose certificates were reloaded."`
+	KeptConnections int               `json:"kept_connections,omitempty" doc:"Number of connections that stay open, although the password file has a new password for their user."`
 	Error           string            `json:"error,omitempty" doc:"Reason why the reload failed on this node."`
 }
 

@@ -49,6 +49,7 @@ type UserFilter struct {
 type Imported struct {
 	Changed   int           `json:"changed" doc:"Number of users that were created, updated or removed."`
 	Passwords []Credentials `json:"passwords,omitempty" doc:"The generated passwords. They cannot be recovered later."`
+	AffectedConnections
 }
 
 // DescribeImport returns the result of a batch that has been applied.
@@ -162,16 +163,19 @@ func (a *api) exportUsers(w http.ResponseWriter, _ *http.Request, in *UserFilter
 const maxImportBytes = 256 << 20
 
 func (a *api) importUsers(w http.ResponseWriter, r *http.Request, in *struct {
-	Mode     string `query:"mode" enum:"create,update,upsert,remove" default:"create" doc:"What to do with each user. 'create' fails if the user exists. 'update' and 'remove' fail if it does not."`
-	Generate bool   `query:"generate" doc:"Whether to generate a password for each row without one. The response lists them in 'passwords'."`
-	FastHash bool   `query:"fast_hash" doc:"Whether the given passwords are random and at least 20 characters long, so that they need no slow hash."`
+	Mode        string `query:"mode" enum:"create,update,upsert,remove" default:"create" doc:"What to do with each user. 'create' fails if the user exists. 'update' and 'remove' fail if it does not."`
+	Generate    bool   `query:"generate" doc:"Whether to generate a password for each row without one. The response lists them in 'passwords'."`
+	FastHash    bool   `query:"fast_hash" doc:"Whether the given passwords are random and at least 20 characters long, so that they need no slow hash."`
+	OldPassword string `query:"old_password" enum:"keep_connections,revoke,keep" default:"keep_connections" doc:"What becomes of a replaced password. 'keep_connections' refuses new logins with it. 'revoke' also closes its connections, and ends a rotation. 'keep' begins a rotation, during which both passwords are valid."`
 }) {
 	_ = http.NewResponseController(w).SetWriteDeadline(time.Time{})
 	ctx, o := r.Context(), users.ImportOptions{Mode: users.ImportMode(in.Mode), Generate: in.Generate, FastHash: in.FastHash}
+	var affected AffectedConnections
 	b, err := users.ReadBatch(ctx, http.MaxBytesReader(w, r.Body, maxImportBytes), o)
 	if err != nil {
 		err = Invalid("%v", err)
-	} else if len(b.Rows) > 0 {
+	} else if b.OldPassword, err = a.adaptToLevel(users.OldPassword(in.OldPassword)); err == nil && len(b.Rows) > 0 {
+		affected = a.countAffected(ctx, b)
 		names := make([]string, len(b.Rows))
 		for i := range b.Rows {
 			names[i] = b.Rows[i].Name
@@ -189,13 +193,16 @@ func (a *api) importUsers(w http.ResponseWriter, r *http.Request, in *struct {
 		a.toFailure(ctx, err).write(w)
 		return
 	}
-	_ = encode(w, DescribeImport(b))
+	result := DescribeImport(b)
+	result.AffectedConnections = affected
+	_ = encode(w, result)
 }
 
 func (a *api) setAccount(ctx context.Context, in *struct {
 	UserParams
-	Create bool `query:"create" doc:"Whether to fail with status 409 if the user already exists."`
-	Body   AccountChange
+	Create      bool   `query:"create" doc:"Whether to fail with status 409 if the user already exists."`
+	OldPassword string `query:"old_password" enum:"revoke,keep_connections,keep" doc:"What becomes of a replaced password, as in user-import. The default for a new password is 'revoke'."`
+	Body        AccountChange
 }) error {
 	defer a.beginUpdate()()
 	name, c := in.User, &in.Body
@@ -203,8 +210,16 @@ func (a *api) setAccount(ctx context.Context, in *struct {
 		return errEmptyTenant()
 	}
 	var hash users.PasswordHash
-	if c.Password != "" { // hashing is slow, so do it before locking the file
-		hash = users.HashPassword([]byte(c.Password))
+	what := users.KeepConnections
+	// Hashing is slow, so do it before locking the users. A script may repeat the current password.
+	if current := a.Users.CopyUsers().Find(name); c.Password != "" && current != nil && current.Hash.Verify([]byte(c.Password)) {
+		hash = current.Hash
+	} else if c.Password != "" {
+		hash, what = users.HashPassword([]byte(c.Password)), users.RevokeOld
+	}
+	what, err := a.adaptToLevel(cmp.Or(users.OldPassword(in.OldPassword), what))
+	if err != nil {
+		return err
 	}
 	return a.EditUsers(ctx, func(f *users.File) error {
 		u := &users.User{Name: name, Hash: hash, Groups: c.Groups, Superuser: c.Superuser}
@@ -216,8 +231,10 @@ func (a *api) setAccount(ctx context.Context, in *struct {
 		}
 		if old != nil && in.Create {
 			return &Failure{Message: "user " + name + " already exists; edit that user, or choose another name", Code: "exists", status: http.StatusConflict}
-		} else if hash == "" && old != nil {
-			u.Hash = old.Hash
+		} else if old != nil {
+			if err := u.InheritPassword(old, what); err != nil {
+				return Invalid("%v", err)
+			}
 		} else if hash == "" {
 			return Invalid("a password is required for a new user")
 		}

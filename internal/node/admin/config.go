@@ -353,6 +353,9 @@ func (nc *NodeComponents) propose(ctx context.Context, edit Edit) (p *configurat
 		result.Losses = append(result.Losses, fmt.Sprintf("lets new messages displace %d messages that sessions have queued", excess))
 	}
 	result.Risks = p.ListRisks()
+	if result.Warnings, err = nc.reviewPasswordFile(ctx, p); err != nil {
+		return nil, result, err
+	}
 	for _, key := range current.Settings.ListLiteralSecrets(p.Settings) {
 		result.Warnings = append(result.Warnings, key+" has a literal secret, which is stored on each node and in backups; to avoid that, use a reference such as ${file:PATH}")
 	}

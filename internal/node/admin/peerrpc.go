@@ -58,6 +58,7 @@ func (h *PeerRPCHandlers) Methods() []mesh.RPCMethod {
 		mesh.NewLateBoundRPCMethod(&h.components, membership.ErrStarting, "Throttle", (*NodeComponents).localThrottle),
 		mesh.NewLateBoundRPCMethod(&h.components, membership.ErrStarting, "DiskUsage", (*NodeComponents).localDiskUsage),
 		mesh.NewLateBoundRPCMethod(&h.components, membership.ErrStarting, "EndBackoff", (*NodeComponents).localEndBackoff),
+		mesh.NewLateBoundRPCMethod(&h.components, membership.ErrStarting, "CountLogins", (*NodeComponents).localCountLogins),
 		mesh.NewLateBoundRPCMethod(&h.components, membership.ErrStarting, "UserMessages", (*NodeComponents).localUserMessages),
 		mesh.NewRPCMethod("Audit", h.handleAuditRPC),
 		mesh.NewRPCMethod("Login", h.handleLoginRPC),

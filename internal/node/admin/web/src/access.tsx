@@ -124,7 +124,7 @@ function EditUser({ user }: { user?: User }) {
       }}
     >
       {!user && <Field label="Username"><Input name="name" required /></Field>}
-      <Field label="Password" hint={user && 'Leave empty to keep the current password.'}><input name="password" type="password" required={!user} autocomplete="new-password" /></Field>
+      <Field label="Password" hint={user && 'Leave empty to keep it. A new one disconnects the clients.'}><input name="password" type="password" required={!user} autocomplete="new-password" /></Field>
       <Field label="Groups" hint="Separate with commas."><Input name="groups" defaultValue={user?.groups?.join(', ')} /></Field>
       <Field label="Tenant" hint="Confines the user to the topics of this tenant. Enter * for a backend that needs all tenants. Optional."><Input name="tenant" defaultValue={user ? user.tenant : selectedTenant()} /></Field>
       <label class="check"><input type="checkbox" name="superuser" defaultChecked={user?.superuser} /> Superuser (bypasses all ACL rules)</label>
