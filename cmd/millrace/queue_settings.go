@@ -79,9 +79,10 @@ setting shows no default, its built-in default is 0, false or empty.`,
   millrace queue create audit --retention log --max-age 30d --capture 'orders/#' --capture 'payments/#'`,
 	}
 	s.addFlags(c.Flags(), true)
+	yes := c.Flags().BoolP("yes", "y", false, "do not ask, even if a capture filter shows topics to consumers that may not read them")
 	return q.bindQueue(c, func(args []string) error {
 		var made admin.Queue
-		if err := q.callQueue(http.MethodPost, args[0], queuesPath, map[string]any{"name": args[0], "settings": &s}, &made); err != nil {
+		if err := q.changeQueue(c, *yes, http.MethodPost, args[0], queuesPath, map[string]any{"name": args[0], "settings": &s}, &made); err != nil {
 			return err
 		}
 		if n := made.Settings.MinISR; n > 1 {
@@ -89,6 +90,18 @@ setting shows no default, its built-in default is 0, false or empty.`,
 		}
 		return q.printResult(made, "created %s: %s", made.Name, pluralize(made.Partitions, "partition"))
 	})
+}
+
+// changeQueue is like callQueue. If the node needs a confirmation, it asks for one unless yes is
+// set, and repeats the request.
+func (a *adminCommand) changeQueue(c *cobra.Command, yes bool, method, name, path string, body any, result *admin.Queue) error {
+	err := a.callQueue(method, name, path, body, result)
+	if failure, ok := errors.AsType[*apiError](err); ok && failure.Code == "unconfirmed" {
+		if err = confirm(c, yes, "%s", strings.TrimSuffix(failure.Message, admin.ConfirmHint)); err == nil {
+			err = a.callQueue(method, name, path+"?confirm=true", body, result)
+		}
+	}
+	return err
 }
 
 // pluralize formats a count with a singular or plural noun, such as "1 message" or "2 messages".
@@ -112,19 +125,13 @@ and asks before it drops messages. What the file of a standalone node sets canno
 		Example: "  millrace queue set orders --max-depth 1000000 --overflow drop_oldest\n  millrace queue set audit --capture ''   # stop capturing topics",
 	}
 	s.addFlags(c.Flags(), false)
-	yes := c.Flags().BoolP("yes", "y", false, "change a declared queue without asking, even if that drops messages")
+	yes := c.Flags().BoolP("yes", "y", false, "do not ask, even if the change drops messages or shows captured topics to consumers that may not read them")
 	return q.bindQueue(c, func(args []string) error {
 		if len(s.given) == 0 {
 			return fmt.Errorf("queue %s: nothing to set; pass at least one setting flag (see --help)", args[0])
 		}
 		var now admin.Queue
-		err := q.callQueue(http.MethodPatch, args[0], queuePath(args[0]), &s, &now)
-		if failure, ok := errors.AsType[*apiError](err); ok && failure.Code == "unconfirmed" {
-			if err = confirm(c, *yes, "%s", strings.TrimSuffix(failure.Message, admin.ConfirmHint)); err == nil {
-				err = q.callQueue(http.MethodPatch, args[0], queuePath(args[0])+"?confirm=true", &s, &now)
-			}
-		}
-		if err != nil {
+		if err := q.changeQueue(c, *yes, http.MethodPatch, args[0], queuePath(args[0]), &s, &now); err != nil {
 			return err
 		}
 		return q.printResult(now, "updated %s", now.Name)

@@ -55,7 +55,7 @@ func (n *Node) serveAdmin(cfg *config.Config) {
 	}
 	parts := admin.NodeComponents{
 		Name: n.name, Version: Version, Clock: n.poller.Clock(), Broker: n.broker, Listeners: n.listeners, Queues: n.store.Queues,
-		Replicas: n.Replicas(), Connectors: n.connectors, Past: n.history.Load(), Users: n.access.Authenticator, Routing: n.routing,
+		Replicas: n.Replicas(), Connectors: n.connectors, Past: n.history.Load(), Users: n.access.Authenticator, Rules: n.access.rules, Routing: n.routing,
 		Zone: cfg.Node.Zone, Bans: n.bans, Tenants: n.tenants, Monitor: n.newMonitor(timeline), CheckReady: n.CheckReady, ReloadNode: n.reloadFiles,
 		Config: nodeConfig{n}, Timeline: timeline,
 	}

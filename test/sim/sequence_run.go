@@ -255,10 +255,10 @@ func (r *sequenceRun) command(s Step) (*model.Operation, func() model.Outcome) {
 		return m.DeleteQueue(r.Defaults), call(http.MethodDelete, queue, nil)
 	case configureQueue:
 		return m.ConfigureQueue(s.Queue), func() model.Outcome {
-			if outcome := call(http.MethodPatch, queue, r.encodeSettings(s.Queue))(); outcome != model.Rejected {
+			if outcome := call(http.MethodPatch, queue+"?confirm=true", r.encodeSettings(s.Queue))(); outcome != model.Rejected {
 				return outcome
 			}
-			return call(http.MethodPost, "queues", map[string]any{"name": model.QueueName, "settings": r.encodeSettings(s.Queue)})()
+			return call(http.MethodPost, "queues?confirm=true", map[string]any{"name": model.QueueName, "settings": r.encodeSettings(s.Queue)})()
 		}
 	case deleteSession:
 		return m.DeleteSession(c.Tenant, c.Name), call(http.MethodDelete, "sessions/"+id, nil)

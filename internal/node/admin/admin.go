@@ -101,6 +101,7 @@ type NodeComponents struct {
 	// Users authenticates password logins. It is nil if an embedding program replaced
 	// authentication; password login is then unavailable.
 	Users *access.Authenticator
+	Rules *access.Rules
 	// Member and Routing are nil on a standalone node.
 	Member  *membership.LocalMember
 	Routing *routing.PeerNodes

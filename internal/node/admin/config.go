@@ -352,7 +352,7 @@ func (nc *NodeComponents) propose(ctx context.Context, edit Edit) (p *configurat
 	if excess > 0 {
 		result.Losses = append(result.Losses, fmt.Sprintf("lets new messages displace %d messages that sessions have queued", excess))
 	}
-	result.Risks = p.ListRisks()
+	result.Risks = append(nc.listDeclaredExposures(p), p.ListRisks()...)
 	if result.Warnings, err = nc.reviewPasswordFile(ctx, p); err != nil {
 		return nil, result, err
 	}
@@ -406,7 +406,7 @@ func (nc *NodeComponents) reportProblems(all []nodeResponse[ConfigCheck]) error 
 // commit applies a proposal, and completes its preview.
 func (nc *NodeComponents) commit(ctx context.Context, p *configuration.Proposal, given Confirmation, result *ConfigResult) (err error) {
 	if text := result.Unconfirmed(given); text != "" {
-		return &Failure{Message: text + ConfirmHint, Code: "unconfirmed", status: http.StatusConflict}
+		return unconfirmed(text)
 	}
 	if result.Version, err = nc.Config.Store().Commit(ctx, p); errors.Is(err, catalog.ErrOutdated) {
 		return errConfigChanged

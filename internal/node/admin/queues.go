@@ -220,7 +220,10 @@ func (a *api) getQueue(_ context.Context, in *QueueParams) (out Queue, err error
 	return a.queueDetail(q), nil
 }
 
-func (a *api) createQueue(ctx context.Context, in *struct{ Body newQueue }) (out Queue, err error) {
+func (a *api) createQueue(ctx context.Context, in *struct {
+	Confirm bool `query:"confirm" doc:"Whether to create the queue even if a capture filter shows topics to consumers that may not read them."`
+	Body    newQueue
+}) (out Queue, err error) {
 	if err := catalog.CheckName(in.Body.Name); err != nil {
 		return out, err
 	}
@@ -232,6 +235,9 @@ func (a *api) createQueue(ctx context.Context, in *struct{ Body newQueue }) (out
 	if err := s.Check(); err != nil {
 		return out, Invalid("%s", stripPackagePrefixes(err.Error()))
 	}
+	if err := a.checkCaptures(in.Body.Name, s.Capture, in.Confirm); err != nil && a.Replicas.Table().FindQueue(in.Body.Name) == nil {
+		return out, err
+	}
 	q, err := a.Queues.Create(ctx, in.Body.Name, s)
 	if err != nil {
 		return out, err
@@ -241,13 +247,18 @@ func (a *api) createQueue(ctx context.Context, in *struct{ Body newQueue }) (out
 
 func (a *api) alterQueue(ctx context.Context, in *struct {
 	QueueParams
-	Confirm bool `query:"confirm" doc:"Whether to change a declared queue even if that drops messages or removes a capture filter."`
+	Confirm bool `query:"confirm" doc:"Whether to add a capture filter that shows topics to consumers that may not read them, and to change a declared queue even if that drops messages or removes a capture filter."`
 	Body    settings
 }) (Queue, error) {
 	callerFromContext(ctx).addAuditField("settings", truncate(string(in.Body.raw), maxEventText))
 	r := a.Replicas.Table().FindQueue(in.Queue)
 	if r == nil || r.Declaration == nil || in.Queue == catalog.History {
-		return a.updateQueueSettings(ctx, in.Queue, in.Body.applyTo)
+		return a.updateQueueSettings(ctx, in.Queue, func(s *catalog.QueueSettings) error {
+			if err := in.Body.applyTo(s); err != nil {
+				return err
+			}
+			return a.checkCaptures(in.Queue, s.Capture, in.Confirm)
+		})
 	}
 	// The settings of a declared queue are changed through the cluster settings. Only pausing and
 	// resuming change the queue directly.
