@@ -135,7 +135,7 @@ func (t *accessTestOptions) evaluateFiles(ctx context.Context, usesNode bool) (d
 	if err == nil && file != "" {
 		text, err = textfile.Read(file)
 	}
-	if err == nil && file != "" { // Evaluate tolerates the ambiguous rules that a cluster may have stored
+	if err == nil && file != "" { // Evaluate tolerates ambiguous rules
 		_, err = access.ParseRules(text, file)
 	}
 	if err != nil {

@@ -127,7 +127,7 @@ func newJWTAuth(o JWTOptions, log *slog.Logger) (*jwtAuth, error) {
 	}
 	if accepted := config.ParseAudience(o.Audience); accepted != nil {
 		options = append(options, jwt.WithAudience(accepted...))
-	} else if o.Audience == "" { // from the stored settings of a cluster; see config.JWT.CheckAudience
+	} else if o.Audience == "" { // see config.JWT.CheckAudience
 		log.Error("tokens of any audience are accepted", "error", config.ErrNoAudience)
 	}
 	m.parser = jwt.NewParser(options...)
