@@ -128,6 +128,12 @@ func TestAccessAndLoginSettingsBothApply(t *testing.T) {
 	} {
 		next := *cfg
 		c.set(&next.Access)
+		a := &next.Access
+		for name, isOmitted := range map[string]bool{"access.anonymous": a.Anonymous != "false", "access.jwt": a.JWT.Secret == "", "access.http.url": a.HTTP.URL == ""} {
+			if isOmitted {
+				next.Node.RunWithout = append(next.Node.RunWithout, name)
+			}
+		}
 		must(t, n.Reload(&next))
 		o := client.Options{URL: n.Addr(c.listener).String(), CleanStart: true, Username: c.user}
 		if c.user != "" {
