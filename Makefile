@@ -124,7 +124,7 @@ test-long: ## run the long test NAME, such as storm or soak; without NAME, list 
 	@BIN=$(BIN) scripts/test-long '$(NAME)'
 
 OLD ?= HEAD
-kubernetes: ## test Helm install, upgrade, drain, scaling and restore under load on a local Kubernetes cluster (needs root; 5 minutes)
+kubernetes: ## test Helm install, upgrade, drain, scaling and restore under load on a local Kubernetes cluster (needs root; 10 minutes)
 	$(GO) test -v -count 1 -timeout 30m -run TestKubernetes ./test/kubernetes -kubernetes $(ARGS)
 
 MINUTES ?= 200
