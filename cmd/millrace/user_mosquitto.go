@@ -21,7 +21,8 @@ func (u *userOptions) warnAboutMosquitto(hashesAreReadable bool) {
 		return
 	}
 	defer f.Close()
-	start, _ := io.ReadAll(io.LimitReader(textfile.NewReader(f), users.LargeFileSize)) // the edit reports errors
+	// The edit reports any error.
+	start, _ := io.ReadAll(io.LimitReader(textfile.NewReader(f), users.LargeFileSize))
 	text := string(start)
 	// Only Mosquitto writes $7$. Version 1.6 writes $6$, but so does --generate.
 	isMosquittos := strings.Contains(text, ":$7$") || strings.Contains(text, ":$6$") && filepath.Base(u.path) != datadir.Users

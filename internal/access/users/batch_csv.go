@@ -40,7 +40,8 @@ func newSheetReader(r io.Reader) (*sheetReader, error) {
 		s.Comma = rune(header[i])
 		s.isPadded = strings.Contains(header, header[i:i+1]+" ") || strings.Contains(header, " "+header[i:i+1])
 	}
-	s.TrimLeadingSpace = s.isPadded && s.Comma != '\t' // it would also skip empty fields between tabs
+	// Trimming would also skip empty fields between tabs.
+	s.TrimLeadingSpace = s.isPadded && s.Comma != '\t'
 	s.FieldsPerRecord = -1
 	return s, nil
 }
