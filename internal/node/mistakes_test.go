@@ -76,8 +76,8 @@ func TestSmallPartsOfAPacketAreLimited(t *testing.T) {
 			c.Join(wire.Connect{ClientID: "hostile", Clean: true})
 			const size = 1 << 20
 			c.Write(binary.AppendUvarint([]byte{byte(kind)<<4 | 2}, size+5))
-			if kind != mqtt.PUBREL { // its header is enough
-				c.Write(append(binary.AppendUvarint([]byte{0, 1}, size), make([]byte, size)...)) // only properties
+			if kind != mqtt.PUBREL { // its header is enough; the others get a body of properties
+				c.Write(append(binary.AppendUvarint([]byte{0, 1}, size), make([]byte, size)...))
 			}
 			c.Refused(0x95)
 		}
