@@ -93,7 +93,7 @@ func (r *sequenceRun) omitRules(node int) {
 	if settings, _, _ := parseExport(export.Text); settings[config.RulesKey] == "" {
 		return
 	}
-	if outcome, body := r.request(node, http.MethodPost, "config", admin.ConfigChange{Version: &export.Version, Own: true, Confirm: true}); outcome == model.Accepted {
+	if status, body := r.sendRequest(node, http.MethodPost, "config", admin.ConfigChange{Version: &export.Version, Own: true, Confirm: true}); status == http.StatusOK {
 		r.reportViolation(model.RuleSettings, "", "a file that omits the ACL rules of version %d was applied: %s", export.Version, body)
 	}
 }

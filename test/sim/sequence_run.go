@@ -300,9 +300,24 @@ func (r *sequenceRun) command(s Step) (*model.Operation, func() model.Outcome) {
 	return nil, call(words[0], words[1], nil)
 }
 
-// request sends a request to the admin API of the first node that is up, and returns the body of
-// the response.
+// request sends a valid request to the admin API, and returns the body of the response.
 func (r *sequenceRun) request(node int, method, path string, body any) (model.Outcome, []byte) {
+	switch status, text := r.sendRequest(node, method, path, body); {
+	case status == 0 || status >= http.StatusInternalServerError:
+		return model.Unknown, text
+	case status < http.StatusMultipleChoices:
+		return model.Accepted, text
+	case status == http.StatusNotFound || status == http.StatusConflict:
+		return model.Rejected, text
+	default:
+		r.reportViolation(ruleAnswer, "", "%s %s returns %d %s", method, path, status, text)
+		return model.Unknown, text
+	}
+}
+
+// sendRequest sends a request to the admin API of the first node that is up, and returns the status
+// and the body of the response. The status is 0 if there is no response.
+func (r *sequenceRun) sendRequest(node int, method, path string, body any) (int, []byte) {
 	m := r.nodes[node%len(r.nodes)]
 	for i := 1; !m.isUp() && i < len(r.nodes); i++ {
 		m = r.nodes[(node+i)%len(r.nodes)]
@@ -320,22 +335,14 @@ func (r *sequenceRun) request(node int, method, path string, body any) (model.Ou
 	response, err := r.api.Do(request)
 	if err != nil {
 		r.logEvent("", "  %s %s fails: %v", method, path, err)
-		return model.Unknown, nil
+		return 0, nil
 	}
 	defer response.Body.Close()
 	text, _ = io.ReadAll(response.Body) // the status is enough
 	if method != http.MethodGet || response.StatusCode != http.StatusOK {
 		r.logEvent("", "  %s %s returns %d %.150s", method, path, response.StatusCode, bytes.TrimSpace(text))
 	}
-	switch status := response.StatusCode; {
-	case status < http.StatusMultipleChoices:
-		return model.Accepted, text
-	case status == http.StatusNotFound || status == http.StatusConflict:
-		return model.Rejected, text
-	case status < http.StatusInternalServerError:
-		r.reportViolation(ruleAnswer, "", "%s %s returns %d %s", method, path, status, text)
-	}
-	return model.Unknown, text
+	return response.StatusCode, text
 }
 
 // disturb starts a step that moves sessions and partitions. Outages do not overlap, and there is
