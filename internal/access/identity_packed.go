@@ -107,7 +107,8 @@ func (i *ClientIdentity) appendPacked(dst []byte) []byte {
 func (i *ClientIdentity) Pack(rights any) PackedIdentity {
 	tcp, _ := i.Remote.(*net.TCPAddr)
 	hasPlainAddress := i.Remote == nil || tcp != nil && tcp.IP != nil && tcp.Zone == ""
-	isPlain := i.Chains == nil && i.Expires.IsZero() && i.ExternalRights == nil && i.RequiredSources == 0 && i.grantedTenant == "" && i.blankAttributes == nil && !i.hadPassword
+	isPlain := i.Chains == nil && i.Expires.IsZero() && i.ExternalRights == nil && i.RequiredSources == 0 && i.grantedTenant == "" &&
+		i.blankAttributes == nil && i.groupsError == nil && !i.hadPassword
 	if !i.Method.usesPasswordFile() || !i.hasPackedAuthor() || !hasPlainAddress || !isPlain {
 		return ""
 	}

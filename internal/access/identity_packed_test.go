@@ -37,7 +37,7 @@ func TestPackedIdentityRoundTrip(t *testing.T) {
 			}
 		}
 	}
-	if n := reflect.TypeFor[ClientIdentity]().NumField(); n != 23 {
+	if n := reflect.TypeFor[ClientIdentity]().NumField(); n != 24 {
 		t.Errorf("ClientIdentity has %d fields; Pack must store or refuse each new one", n)
 	}
 }
