@@ -320,14 +320,14 @@ func TestLostPasswordFileDoesNotOpenTheNode(t *testing.T) {
 	if err := os.Remove(file); err != nil {
 		t.Fatal(err)
 	}
-	if err := n.TryStart(); err == nil || !strings.Contains(err.Error(), file+" is missing") {
+	if err := n.TryStart(); err == nil || !strings.Contains(err.Error(), `the data directory has no file named "users"`) {
 		t.Errorf("the start returns %v", err)
 	}
 	moved := filepath.Join(t.TempDir(), "moved")
 	if err := os.Rename(n.Dir, moved); err != nil {
 		t.Fatal(err)
 	}
-	if err := process.New(t, moved).TryStart(); err == nil || !strings.Contains(err.Error(), "users is missing") {
+	if err := process.New(t, moved).TryStart(); err == nil || !strings.Contains(err.Error(), `the data directory has no file named "users"`) {
 		t.Errorf("after a move, the start returns %v", err)
 	}
 }

@@ -59,6 +59,11 @@ func (r ProtectionRecord) Check(next Content, p config.Protections, runWithout [
 			"To end it on purpose, set node.run_without to [%s] (see \"Remove a protection\" in CHANGELOG.md)",
 			strings.Join(omitted, ", "), strings.Join(slices.Concat(runWithout, omitted), ",")))
 	}
+	for _, key := range omitted {
+		if name, hasDefault := defaultNames[key]; hasDefault {
+			errs = append(errs, fmt.Errorf("%s: it is not set, and the data directory has no file named %q", key, name))
+		}
+	}
 	for _, key := range r.Filled {
 		if f := next.Files[key]; f.Name != "" && strings.TrimSpace(f.Text) == "" {
 			goal := map[string]string{UsersKey: "remove all users", RulesKey: "remove all rules"}[key]
