@@ -66,14 +66,17 @@ func (r jobRig) expect(c *wire.Conn, payload string) wire.Packet {
 func TestDeadLetterLeavesOnlyWhenAcknowledged(t *testing.T) {
 	forEachJobRig(t, start(t, 3, "queues.defaults.max_deliveries=1"), "kept", func(r jobRig) {
 		large := strings.Repeat("x", 2000)
-		for _, payload := range []string{large, "small"} {
+		for i, payload := range []string{large, "small"} {
 			worker := r.subscribe("worker", r.filter, 1)
 			r.publish(payload, 2)
 			r.expect(worker, payload)
 			worker.Close()
-		}
-		if !r.isQueue() {
-			r.awaitOutput(r.t, r.node, "group list $dlq/"+r.topic+" -o json", `"depth":2,`)
+			// The next worker must not take the session over first, because that is no failure.
+			if r.isQueue() {
+				r.awaitOutput(r.t, r.node, "queue show "+strings.TrimPrefix(r.letters, "$queue/")+" -o json", fmt.Sprintf(`"messages":%d,`, i+1))
+			} else {
+				r.awaitOutput(r.t, r.node, "group list $dlq/"+r.topic+" -o json", fmt.Sprintf(`"depth":%d,`, i+1))
+			}
 		}
 		reader := r.subscribe("reader", r.letters, 2, wire.Num(wire.MaximumPacketSize, 1000))
 		p := r.expect(reader, "small")
