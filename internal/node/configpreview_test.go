@@ -13,7 +13,9 @@ func TestRemovalOfALoginMethodNeedsConfirmation(t *testing.T) {
 	cfg.Cluster.Address, cfg.Access.JWT.Secret = "127.0.0.1:0", millrace.Secret(strings.Repeat("s", 32))
 	cfg.Access.JWT.Audience = "any"
 	withRunningNode(t, cfg, func(r *adminRig, _ *millrace.Node) {
-		r.want(409, "POST", "/api/v1/config", `{"settings":{}}`)
+		r.want(400, "POST", "/api/v1/config", `{"settings":{},"confirm":true}`)
+		r.want(409, "POST", "/api/v1/config", `{"settings":{},"run_without":["access.jwt"]}`)
+		r.want(409, "POST", "/api/v1/config", `{"unset":["access.jwt.secret","access.jwt.audience"]}`)
 		if got := loginOutcome(r, "", ""); got != "refused" {
 			t.Errorf("an anonymous client %s", got)
 		}

@@ -8,6 +8,7 @@ import (
 	"maps"
 	"net/http"
 	"net/http/httptest"
+	"slices"
 	"strings"
 	"testing"
 
@@ -123,7 +124,13 @@ func (r *tenantSourceRig) try(method, listener string, sources map[string]*strin
 		user, a.PostgreSQL.URL = "", config.URL(r.database)
 		a.PostgreSQL.UserQuery = "SELECT '" + string(r.hash) + "' AS password_hash" + column + " WHERE ${username} <> ''"
 	}
-	r.write("users", user+"\n")
+	protections := map[string]bool{
+		"access.tenant": a.Tenant != "", "access.certificate_user": method == "certificate", "access.jwt": method == "jwt",
+		"access.http.url": method == "http", "access.postgresql.user_query": method == "postgresql", "listeners.tls.tenant": listener == "a",
+	}
+	maps.DeleteFunc(protections, func(_ string, isInEffect bool) bool { return isInEffect })
+	cfg.Node.RunWithout = slices.Collect(maps.Keys(protections))
+	r.write("users", "# The tenant has this user or none.\n"+user+"\n")
 	if r.Reload(cfg) != nil {
 		return "x"
 	}

@@ -434,7 +434,8 @@ func TestNoOutputContainsASecret(t *testing.T) {
 				_, answer, _ := request(within(t), http.MethodGet, "http://"+no.admin[0]+"/api/v1/"+path, "")
 				outputs = append(outputs, string(answer))
 			}
-			no.callAPI(within(t), 0, http.MethodPost, "/api/v1/config", `{"settings": {}, "confirm": true}`)
+			no.callAPI(within(t), 0, http.MethodPost, "/api/v1/config", `{"settings": {}, "confirm": true,
+				"run_without": ["access.jwt", "access.http.url", "access.postgresql.user_query", "access.authorization.http.url"]}`)
 		}
 	}
 	for _, path := range []string{"api/v1/audit?limit=1000", "api/v1/timeline?limit=1000", "metrics"} {
