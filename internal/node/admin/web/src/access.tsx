@@ -173,7 +173,7 @@ function Numbered({ text, line }: { text: string; line: number }) {
 function Rules({ line }: { line: number }) {
   const hasRole = useHasRole()
   const { data: r, failure } = useData<RuleFile>('access/rules')
-  if (!r) return failure?.status === 404 ? <div class="empty">No ACL rules are configured, so every connected client can use ordinary topics and queues. To add rules, set <code>access.rules</code> to the path of an ACL file.</div> : <ErrorMessage failure={failure} />
+  if (!r) return failure?.status === 404 ? <div class="empty">Without ACL rules, every client can use ordinary topics and queues. To add rules, set <code>access.rules</code> to an ACL file.</div> : <ErrorMessage failure={failure} />
   return (
     <>
       <div class="actions bar">

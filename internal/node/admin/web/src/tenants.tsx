@@ -235,7 +235,7 @@ function Actions({ t, deleting }: { t: Tenant; deleting: { current: boolean } })
           <p>Permanently deletes the tenant's message history, wills, connector backlogs, diagnostics, traffic counters and the following:</p>
           <Inventory t={t} />
           <small>The data stays in backups, and in the logs on disk until they are compacted.</small>
-          <label class="check"><input type="checkbox" name="keep_suspended" defaultChecked /> Keep suspended, so that a valid token or certificate cannot create the tenant again</label>
+          <label class="check"><input type="checkbox" name="keep_suspended" defaultChecked /> Keep suspended, so that no token or certificate can create it again</label>
         </DialogButton>
       )}
     </>
