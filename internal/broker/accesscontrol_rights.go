@@ -297,9 +297,10 @@ func (ac *AccessControl) isWillRevoked(clientID, author string) bool {
 // client's consumer from that queue. The caller must hold c.mu, and must pass the result to
 // reassignReturned after releasing the mutex.
 func (ac *AccessControl) applyRights(w *Worker, c *Client, r Rights) (left []session.ReturnedMessage) {
-	hasRights := c.readRare().rights != nil || r != nil
+	previous := c.readRare().rights
+	hasRights := previous != nil || r != nil
 	if hasRights {
-		if !access.SameClient(c.readRare().rights, r) {
+		if !access.SameClient(previous, r) {
 			c.markHeader(w)
 		}
 		c.ensureRare().rights, c.ensureRare().sources = r, sourcesOf(r)
@@ -315,9 +316,14 @@ func (ac *AccessControl) applyRights(w *Worker, c *Client, r Rights) (left []ses
 		}
 		filter := authorizedFilter(s)
 		had := s.Reach
-		s.Reach, _ = ac.authorizeSubscription(c, s, filter)
+		var denial error
+		s.Reach, denial = ac.authorizeSubscription(c, s, filter)
 		if s.Reach != had {
 			w.b.router.Touch(filter)
+		}
+		if s.Reach != had && denial != nil && areDefault(r) {
+			w.b.o.Log.Warn(`a subscription receives no more messages; see "Built-in groups" in CHANGELOG.md`,
+				"client", c.id(), "user", c.user(), "filter", s.Filter, "reason", denialDetail(denial))
 		}
 		if member := c.memberOf(s); member != nil {
 			left = append(left, member.Review()...)
@@ -329,30 +335,39 @@ func (ac *AccessControl) applyRights(w *Worker, c *Client, r Rights) (left []ses
 			owed.updatePermission(s)
 		}
 	}
-	ac.dropUnauthorized(w, c, r)
+	ac.dropUnauthorized(w, c, previous, r)
 	c.noteChangedAnswers(w)
 	return left
 }
 
+// areDefault reports whether the default rules decide for a client with the rights r.
+func areDefault(r Rights) bool {
+	own, ok := r.(*access.Rights)
+	return ok && own.AreDefault()
+}
+
 // dropUnauthorized drops each queued message that the rights r do not allow the client to receive.
-// It also drops each one that is withdrawn. The default rules drop none, because they can take
-// effect without a decision of the operator. The caller must hold c.mu.
-func (ac *AccessControl) dropUnauthorized(w *Worker, c *Client, r Rights) {
+// It also drops each one that is withdrawn. The default rules can take effect without a decision of
+// the operator, so they drop only what they had allowed with the client's previous rights, which
+// may be nil. The caller must hold c.mu.
+func (ac *AccessControl) dropUnauthorized(w *Worker, c *Client, previous, r Rights) {
 	if r == nil && ac.authorCheck == nil && ac.bans.Load() == nil {
 		return
 	}
 	var filters deniedFilters
-	if own, ok := r.(*access.Rights); ok && own.AreDefault() {
-		r = nil
-	} else {
+	isDefault := areDefault(r)
+	if !isDefault {
 		filters = c.findDeniedFilters()
+	}
+	isKept := func(name []byte) bool {
+		return r == nil || KeepsQueued(r, name) || isDefault && (previous == nil || !KeepsQueued(previous, name))
 	}
 	if c.sess.ReviewQueue(func(m *message.Message) bool {
 		if c.isHidden(originalTopic(m.Topic)) || filters.excludes(m.Topic) {
 			return false
 		}
 		name := c.tenant().LocalTopic(originalTopic(m.Topic))
-		return (r == nil || KeepsQueued(r, name) || message.IsEndMarker(string(name))) && !ac.IsWithdrawn(m)
+		return (isKept(name) || message.IsEndMarker(string(name))) && !ac.IsWithdrawn(m)
 	}) > 0 {
 		w.MarkDirty()
 	}

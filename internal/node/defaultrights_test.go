@@ -96,22 +96,21 @@ func TestWildcardsDoNotRevealEvents(t *testing.T) {
 	ops.Quiet()
 }
 
-func TestDefaultRightsKeepStoredMessages(t *testing.T) {
+func TestLeavingABuiltInGroupRevokesItsRights(t *testing.T) {
 	r := newRigWithoutRules(t)
 	r.putUser("clara", `"groups": ["millrace-events"]`)
 	clara := r.join(persistentLogin("clara", "clara"))
 	clara.Publish(wire.Publish{Topic: "state", Payload: "on", QoS: 1, Retain: true})
 	clara.Subscribe("$events/clients/anna/subscribed", 1)
+	clara.Subscribe("commands", 1)
 	clara.Leave()
-	anna := r.join(persistentLogin("anna", "anna"))
-	anna.Subscribe("first", 1)
-	anna.Ping()
 
 	r.putUser("clara", `"groups": []`)
+	anna := r.join(persistentLogin("anna", "anna"))
+	anna.Subscribe("first", 1)
+	anna.Publish(wire.Publish{Topic: "commands", Payload: "open", QoS: 1})
 	clara = r.join(persistentLogin("clara", "clara"))
-	if p := clara.Message(); !strings.Contains(string(p.Payload), `"first"`) {
-		t.Errorf("the queued event is %v", p)
-	}
+	clara.Deliver("commands", "open")
 	anna.Subscribe("second", 1)
 	clara.Quiet()
 
@@ -130,7 +129,16 @@ func TestDefaultRightsBeginWithTheFirstUser(t *testing.T) {
 	watcher.Subscribe("$events/clients/door/connected", 1)
 	r.join(persistentLogin("door", "")).Leave()
 	watcher.Acknowledge(watcher.Message())
+	absent := r.join(persistentLogin("absent", ""))
+	absent.Subscribe("$events/clients/door/connected", 1)
+	absent.Leave()
+	r.join(persistentLogin("door", "")).Leave()
+	watcher.Acknowledge(watcher.Message())
+
 	r.putUser("anna", `"groups": []`)
+	absent = r.join(persistentLogin("absent", ""))
+	absent.Message() // what is already queued stays
 	r.join(persistentLogin("door", "")).Leave()
 	watcher.Quiet()
+	absent.Quiet()
 }
