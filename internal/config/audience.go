@@ -2,6 +2,7 @@ package config
 
 import (
 	"errors"
+	"fmt"
 	"slices"
 	"strings"
 )
@@ -45,4 +46,15 @@ func (j *JWT) CheckAudience() error {
 func (d Document) HasOpenAudience() bool {
 	value := d.Unresolved().Access.JWT.Audience
 	return value != "" && len(ParseAudience(value)) != 1
+}
+
+// CheckGroupsSeparator returns an error if tokens can have groups, and the node's configuration does
+// not say how to read a groups claim that is one string. The value unknown is also a decision.
+func (c *Config) CheckGroupsSeparator() error {
+	j := &c.Access.JWT
+	if _, isGiven := c.given["access.jwt.groups_separator"]; isGiven || j.GroupsSeparator != "unknown" || j.GroupsClaim == "none" || j.Secret == "" && j.Keys == "" {
+		return nil
+	}
+	return fmt.Errorf(`access.jwt.groups_separator: a token whose claim %q is one string with a space or comma is now refused, unless this setting says how to read it; `+
+		`set it to space or comma if such a string lists several groups, to none if it is one name, or to unknown if your tokens have no such claim. See "JWT groups" in CHANGELOG.md`, j.GroupsClaim)
 }

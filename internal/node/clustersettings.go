@@ -47,7 +47,7 @@ func (n *Node) configure(ctx context.Context) (previousRoutes []byte, err error)
 	}
 	state := n.settings.Read(own)
 	if n.config, err = own.Config.With(state.Settings); err == nil {
-		err = errors.Join(checkClusterSettings(n.config), checkListenersKeepQuotas(own.Config, state.Settings))
+		err = errors.Join(checkClusterSettings(n.config), checkListenersKeepQuotas(own.Config, state.Settings), n.checkClusterUpgrade(state))
 	}
 	if err == nil {
 		sysInterval, presence := startOptions(n.config)

@@ -36,6 +36,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/platform/telemetry"
 	"github.com/millrace-mq/millrace/internal/platform/vfs"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/internal/store/datadir"
 	"github.com/millrace-mq/millrace/internal/store/wal"
 	"github.com/millrace-mq/millrace/internal/transport/listener"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
@@ -156,6 +157,7 @@ type Node struct {
 	access     defaultAccess                  // the configured authentication and ACL
 	memory     int64                          // memory limit of the process, in bytes
 	hasDataDir bool                           // whether node.data_dir is on a persistent disk
+	hadData    bool                           // the data directory existed before this start
 	source     func() (*config.Config, error) // loads the settings for a reload; may be nil
 	settings   *configuration.VersionStore
 	own        atomic.Pointer[configuration.Own]  // written under reload
@@ -229,6 +231,13 @@ func startNode(ctx context.Context, cfg *config.Config, log *slog.Logger, o opti
 	if err != nil {
 		return nil, err
 	}
+	hadData := false
+	if o.disk.IsOnOS() {
+		_, err := datadir.ReadLevel(vfs.OS{}, own.Config.Node.DataDir)
+		if hadData, err = err == nil, checkOwnUpgrade(own, true); err != nil {
+			return nil, err
+		}
+	}
 	if cfg = own.Config; own.Problem() != nil {
 		cfg = cfg.NodeSettings()
 	}
@@ -262,7 +271,7 @@ func startNode(ctx context.Context, cfg *config.Config, log *slog.Logger, o opti
 		bo.Pacer = &wal.CommitPacer{IsReplicated: cfg.Cluster.Address != ""}
 	}
 	n := &Node{
-		log: log, logs: logs, name: cfg.Node.Name, config: cfg, source: o.source, access: access, hasDataDir: o.disk.IsOnOS(),
+		log: log, logs: logs, name: cfg.Node.Name, config: cfg, source: o.source, access: access, hasDataDir: o.disk.IsOnOS(), hadData: hadData,
 		poller: poller, broker: broker.New(bo, poller), starting: newStartProgress(ctx, log), memory: bo.MemoryLimit, tracer: bo.Tracer,
 		drainRate: cfg.Node.DrainRate, disconnected: make(chan struct{}), reload: make(reloadLock, 1), pacer: bo.Pacer,
 		becameUnavailable: make(chan struct{}, 1),

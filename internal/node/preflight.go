@@ -36,7 +36,7 @@ func checkStart(cfg *config.Config, isStrict bool) error {
 		errs = append(errs, checkChange(nil, cfg.Document(), cfg))
 	}
 	if own != nil {
-		errs = append(errs, predictOmissions(own))
+		errs = append(errs, checkOwnUpgrade(own, !isStrict), predictOmissions(own))
 	}
 	if isStrict && own != nil {
 		errs = append(errs, own.Problem())

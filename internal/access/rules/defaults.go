@@ -10,7 +10,7 @@ const (
 // The groups to which Defaults grants more than ordinary topics and queues.
 const (
 	historyGroup    = "millrace-history"
-	eventsGroup     = "millrace-events"
+	EventsGroup     = "millrace-events"
 	connectorsGroup = "millrace-connectors"
 )
 
@@ -39,7 +39,7 @@ func listDefaults() []*Rule {
 		events = append(events, filter, "$tenants-sys/+/"+filter)
 	}
 	reserve("the message history", Rule{Actions: History}, historyGroup, ViewerGroup)
-	reserve("events and presence", Rule{Actions: Subscribe | Receive, Topics: events}, eventsGroup, ViewerGroup)
+	reserve("events and presence", Rule{Actions: Subscribe | Receive, Topics: events}, EventsGroup, ViewerGroup)
 	reserve("the queues of connectors", Rule{Actions: allOperations, Queues: []string{"connector.*"}}, connectorsGroup)
 	return append(list, &Rule{Allow: true, Actions: allOperations, IncludesProtected: true, Place: "the default rule for ordinary topics and queues"})
 }

@@ -277,6 +277,13 @@ func (d *Dir) checkFormat() (isCurrent bool, err error) {
 	return format == Format && level == feature.Supported(), err
 }
 
+// ReadLevel returns the feature level that the FORMAT file of a directory records. It does not lock
+// the directory.
+func ReadLevel(fs vfs.FS, dir string) (feature.Level, error) {
+	_, level, err := (&Dir{fs: fs, path: dir}).readFormat()
+	return level, err
+}
+
 // StoredFormat returns the format that the FORMAT file records, or 0 if it cannot be read.
 func (d *Dir) StoredFormat() int {
 	format, _, _ := d.readFormat() // opening the directory has reported any error

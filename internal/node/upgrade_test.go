@@ -1,0 +1,58 @@
+package node
+
+import (
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/millrace-mq/millrace/internal/access/users"
+	"github.com/millrace-mq/millrace/internal/config"
+	"github.com/millrace-mq/millrace/internal/store/datadir"
+)
+
+func TestUpgradeAsksBeforeItRefusesClients(t *testing.T) {
+	const oldFormat, jwt = "millrace data directory, format 12\nfeature level 0\n", "access.jwt.secret=0123456789abcdef0123456789abcdef "
+	for _, c := range []struct{ settings, groups, step string }{
+		{settings: "presence.enabled=false"},
+		{settings: "presence.enabled=true", step: "Built-in groups"},
+		{settings: "presence.enabled=true", groups: "millrace-events"},
+		{settings: jwt + "access.jwt.groups_claim=none", step: "JWT audience"},
+		{settings: jwt + "access.jwt.audience=mqtt", step: "JWT groups"},
+		{settings: jwt + "access.jwt.audience=mqtt access.jwt.groups_separator=unknown"},
+		{settings: jwt + "access.jwt.audience=mqtt access.jwt.groups_claim=none"},
+	} {
+		dir := t.TempDir()
+		for name, text := range map[string]string{
+			datadir.FormatFile: oldFormat, datadir.Users: fmt.Sprintf("anna:%s:%s\n", users.HashSecret([]byte("anna")), c.groups),
+		} {
+			if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600); err != nil {
+				t.Fatal(err)
+			}
+		}
+		var flags []config.Flag
+		for _, s := range append(strings.Fields(c.settings), "node.data_dir="+dir, "listeners.mqtt.address=127.0.0.1:0", "admin.address=127.0.0.1:0") {
+			key, value, _ := strings.Cut(s, "=")
+			flags = append(flags, config.Flag{Name: s, Key: key, Value: value})
+		}
+		cfg, err := config.LoadForNode(config.Source{Flags: flags})
+		if err != nil {
+			t.Fatal(err)
+		}
+		checkErr := Check(cfg)
+		n, startErr := Start(t.Context(), cfg, slog.New(slog.DiscardHandler))
+		if startErr == nil {
+			startErr = n.Stop(t.Context())
+		}
+		for _, err := range []error{checkErr, startErr} {
+			if (err != nil) != (c.step != "") || err != nil && strings.Count(err.Error(), c.step) != 1 {
+				t.Errorf("%+v: %v", c, err)
+			}
+		}
+		if text, _ := os.ReadFile(filepath.Join(dir, datadir.FormatFile)); c.step != "" && string(text) != oldFormat {
+			t.Errorf("%+v: the previous version cannot open the directory again: %s", c, text)
+		}
+	}
+}
