@@ -27,3 +27,14 @@ func TestAdminCommandsReadTheConfigurationFile(t *testing.T) {
 		}
 	}
 }
+
+// A node of feature level 0 refuses a query parameter that it does not know.
+func TestUserCommandsOmitTheDefaultForOldPasswords(t *testing.T) {
+	node := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		http.Error(w, "received "+r.URL.RawQuery+".", http.StatusTeapot)
+	}))
+	defer node.Close()
+	if got := runExpectingError(t, "user add --generate anna -a "+node.URL); !strings.Contains(got, "received mode=create.") {
+		t.Error(got)
+	}
+}

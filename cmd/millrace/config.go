@@ -58,7 +58,7 @@ func (c *configFlags) load() (*config.Config, error) {
 		if text, err := os.ReadFile(c.file); err == nil && settingLine.Match(text) {
 			c.hadContent.Store(true)
 		} else if err == nil && c.hadContent.Load() {
-			return nil, fmt.Errorf("%s is empty; restore its content, or restart the node to use the default settings", c.file)
+			return nil, fmt.Errorf("%s is empty; restore its content", c.file)
 		} else if err == nil && len(text) == 0 {
 			fmt.Fprintf(os.Stderr, "millrace: warning: %s is empty, so the default settings apply\n", c.file)
 		}

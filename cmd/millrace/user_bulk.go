@@ -56,7 +56,7 @@ algorithm with --hex-hash.
 A password in the file takes tens of milliseconds to hash, unless you pass --fast-hash.
 
 A new password applies from the next login, because the file may only repeat the current one. The
-command prints how many connections stay open. To close them, pass --revoke-old.`,
+command prints how many connections stay open. To close them in the same import, pass --revoke-old.`,
 		Example: "  millrace user import devices.csv --generate > passwords.csv\n  millrace user import stolen.csv --mode remove",
 		Args:    argRange(1, 1),
 	}, func(args []string) error {
@@ -143,7 +143,10 @@ func (u *userOptions) upload(b *users.Batch) error {
 	defer body.Close()
 	// The goroutine exits when body is closed.
 	go func() { w.CloseWithError(cmp.Or(b.WriteCSV(w), context.Cause(ctx))) }()
-	query := url.Values{"mode": {string(b.Mode)}, "old_password": {string(cmp.Or(b.OldPassword, users.KeepConnections))}}
+	query := url.Values{"mode": {string(b.Mode)}}
+	if b.OldPassword != "" && b.OldPassword != users.KeepConnections { // a node of feature level 0 refuses the parameter
+		query.Set("old_password", string(b.OldPassword))
+	}
 	response, err := u.node.request(context.WithoutCancel(ctx), http.MethodPost, "/api/v1/user-import?"+query.Encode(), body)
 	if failure, ok := errors.AsType[*apiError](err); ok && b.Rows[0].Line == 0 {
 		failure.Message = linePrefix.ReplaceAllString(failure.Message, "")

@@ -60,7 +60,7 @@ func (u *userOptions) reportConnections(requested users.OldPassword) {
 	if u.affected.Kept == 0 {
 		return
 	}
-	reason := "pass --revoke-old to close them"
+	reason := `close them with "millrace client disconnect"`
 	switch {
 	case requested == users.KeepOld:
 		reason = "--revoke-old later closes those that have not switched"
