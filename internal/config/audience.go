@@ -48,8 +48,8 @@ func (d Document) HasOpenAudience() bool {
 	return value != "" && len(ParseAudience(value)) != 1
 }
 
-// CheckGroupsSeparator returns an error if tokens can have groups, and the node's configuration does
-// not say how to read a groups claim that is one string. The value unknown is also a decision.
+// CheckGroupsSeparator returns an error if tokens can have groups, and the node's settings do not
+// say how to read a groups claim that is one string. The value unknown is also a decision.
 func (c *Config) CheckGroupsSeparator() error {
 	j := &c.Access.JWT
 	if _, isGiven := c.given["access.jwt.groups_separator"]; isGiven || j.GroupsSeparator != "unknown" || j.GroupsClaim == "none" || j.Secret == "" && j.Keys == "" {

@@ -34,8 +34,8 @@ func checkOwnUpgrade(own *configuration.Own, checksAudience bool) (err error) {
 	return errors.Join(err, checkUpgrade(cfg, own.Content))
 }
 
-// checkClusterUpgrade runs checkUpgrade on the cluster's settings, if this node has had data and has
-// never run with protections. The other nodes still serve the clients, and can apply the decisions.
+// checkClusterUpgrade runs checkUpgrade on the cluster's settings, if this node has data and no
+// record of its protections. The other nodes still serve the clients, and can apply the decisions.
 // The caller must hold n.reload.
 func (n *Node) checkClusterUpgrade(state *configuration.State) error {
 	_, err := n.store.Dir.Read(datadir.ProtectionFile)
