@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"slices"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/access/quota"
@@ -164,10 +165,10 @@ func (c *Connection) readPackets(w *Worker, b []byte) (int, error) {
 		}
 		size := h.Size + int(h.Remaining)
 		body := b[used+h.Size : used+size]
-		w.current.burst.follows = false
+		w.current.burst.follows, w.work.unread = false, len(b)-used
 		c.trackInput(w, b[used:used+size])
 		err = c.handlePacket(w, h, body)
-		if err == session.ErrQuota || err == errLookupPending || err == errLeaseExpired || err == errRateDebt || err == errMoreSteps {
+		if err != nil && isReadAgain(err) {
 			c.leaveUnread(h, err)
 			break
 		}
@@ -195,6 +196,11 @@ func (c *Connection) readPackets(w *Worker, b []byte) (int, error) {
 		return len(b), nil
 	}
 	return used, nil
+}
+
+// isReadAgain reports whether err means that a packet must stay unread until reading resumes.
+func isReadAgain(err error) bool {
+	return slices.Contains([]error{session.ErrQuota, errLookupPending, errLeaseExpired, errRateDebt, errMoreSteps, errIntakeWait}, err)
 }
 
 // leaveUnread pauses reading before a PUBLISH, SUBSCRIBE or UNSUBSCRIBE that will be parsed again.

@@ -8,10 +8,10 @@ import (
 
 // Reasons to pause reading from a connection. Each is a bit in Connection.pauseReasons.
 const (
-	StopAnswer   = 1 << iota // the last packet must be answered before the next is read
-	StopThrottle             // the event loop has too many queue writes in flight
-	stopStored               // too many bytes are waiting to be written to the session store
-	stopQuota                // acknowledgements must be sent first; see session.ErrQuota
+	StopAnswer = 1 << iota // the last packet must be answered before the next is read
+	stopIntake             // the connection is in a WaitingLine
+	stopStored             // too many bytes are waiting to be written to the session store
+	stopQuota              // acknowledgements must be sent first; see session.ErrQuota
 	// stopQuantum means that the connection has used up its share of work (see quantum), or is
 	// waiting for a broadcast pass that holds its messages.
 	stopQuantum
@@ -41,6 +41,10 @@ func (c *Connection) PauseReading(why uint8) bool {
 	}
 	return true
 }
+
+// IsPaused reports whether the connection's input is left unread. It may be called from any
+// goroutine.
+func (c *Connection) IsPaused() bool { return c.conn.IsPaused() }
 
 func (c *Connection) ResumeReading(why uint8) {
 	if c.pauseReasons&why == 0 {
@@ -139,6 +143,7 @@ type connectionWorkMeter struct {
 
 	packets int // packets handled
 	work    int // see quantum
+	unread  int // bytes from the start of the current packet
 }
 
 // yield pauses reading until the event loop has served its other connections.
@@ -149,11 +154,12 @@ func (c *Connection) yield(w *Worker) {
 }
 
 // readLastPackets processes the pending input of a connection that is about to end. Reading is
-// not paused for broadcasts or for the order of publishes during this call, because that would lose
-// the unread messages and any DISCONNECT.
+// not paused for broadcasts, the intake or the order of publishes during this call, because that
+// would lose the unread messages and any DISCONNECT.
 func (c *Connection) readLastPackets(w *Worker) {
 	w.closing = c
 	c.ResumeReading(stopQuantum)
+	c.ResumeReading(stopIntake)
 	if c.rare != nil && c.rare.awaitsOrder {
 		c.ResumeReading(stopQuota)
 	}

@@ -2,6 +2,7 @@ package broker
 
 import (
 	"cmp"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -16,6 +17,7 @@ type Overload struct {
 	pacer   *fairshare.Pacer
 	loops   []loopProbe // by index
 	raftLag atomic.Pointer[func() time.Duration]
+	waits   []loopWaits // by index
 }
 
 const (
@@ -29,12 +31,12 @@ const (
 
 func (o *Overload) init(b *Broker) {
 	o.b = b
-	o.loops = make([]loopProbe, len(b.loops))
+	o.loops, o.waits = make([]loopProbe, len(b.loops)), make([]loopWaits, len(b.loops))
 	cores := float64(len(b.loops))
 	if b.o.SlowFailover > 0 {
 		cores = slowFailoverCores
 	}
-	o.pacer = fairshare.NewPacer(cores, cmp.Or(b.o.MemoryLimit/8, maxWaitingConnectBytes), o.lag)
+	o.pacer = fairshare.NewPacer(cores, cmp.Or(b.o.MemoryLimit/8, maxWaitingConnectBytes), o.Lag)
 }
 
 // WatchRaft adds the lag of the Raft workers to the measurements. lag must not block.
@@ -42,6 +44,50 @@ func (o *Overload) WatchRaft(lag func() time.Duration) { o.raftLag.Store(&lag) }
 
 // Stats returns the lag and the work that is waiting.
 func (o *Overload) Stats() fairshare.PacerStats { return o.pacer.Stats() }
+
+// loopWaits describes the publishers in the waiting lines of one event loop.
+type loopWaits struct {
+	mu        sync.Mutex
+	stats     PublisherWaits
+	changedAt int64 // awake time up to which stats counts
+}
+
+// PublisherWaits describes the publishers that wait because the broker is behind.
+type PublisherWaits struct {
+	Waiting int           // publishers that wait now
+	Count   uint64        // waits that have begun
+	Time    time.Duration // sum of the time that all publishers have waited
+}
+
+// advance counts the time up to now. The caller must hold l.mu.
+func (l *loopWaits) advance(now int64) {
+	if now > l.changedAt {
+		l.stats.Time += time.Duration(l.stats.Waiting) * milliseconds(now-l.changedAt)
+		l.changedAt = now
+	}
+}
+
+// noteWaiting counts a publisher that has joined (1) or left (-1) a line of w.
+func (o *Overload) noteWaiting(w *Worker, delta int) {
+	l := &o.waits[w.index]
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.advance(w.turn.Awake())
+	l.stats.Waiting += delta
+	l.stats.Count += uint64(max(0, delta))
+}
+
+// PublisherWaits returns the totals since the broker started.
+func (o *Overload) PublisherWaits() (sum PublisherWaits) {
+	for i := range o.waits {
+		l := &o.waits[i]
+		l.mu.Lock()
+		l.advance(o.b.awake())
+		sum = PublisherWaits{sum.Waiting + l.stats.Waiting, sum.Count + l.stats.Count, sum.Time + l.stats.Time}
+		l.mu.Unlock()
+	}
+	return sum
+}
 
 // loopProbe is a task that measures the lag of an event loop.
 type loopProbe struct{ fairshare.Probe }
@@ -65,11 +111,21 @@ func (o *Overload) LocalLag() (lag time.Duration) {
 	return max(lag, (*raftLag)())
 }
 
-func (o *Overload) lag() time.Duration {
+// Lag is like LocalLag, and includes the peers and the links to them.
+func (o *Overload) Lag() time.Duration {
 	if o.b.peers == nil {
 		return o.LocalLag()
 	}
 	return max(o.LocalLag(), o.b.peers.Lag())
+}
+
+// DeliveryLag is like Lag, and includes the time that an acknowledgement waits to be read.
+func (o *Overload) DeliveryLag() time.Duration {
+	lag := o.Lag()
+	for _, l := range o.b.loops {
+		lag = max(lag, l.InputDelay())
+	}
+	return lag
 }
 
 // pacedConnect is a CONNECT that waits for the pacer.

@@ -33,6 +33,9 @@ func (c *Connection) onPublish(w *Worker, h mqtt.Header, body []byte) error {
 			return err
 		}
 	}
+	if err := c.awaitIntake(w, p); err != nil {
+		return err
+	}
 	var overQuota error
 	if c.hasQuota() {
 		var err error
@@ -70,6 +73,7 @@ func (c *Connection) onPublish(w *Worker, h mqtt.Header, body []byte) error {
 	if c.hasQuota() {
 		c.rare.quota.EndReservation()
 	}
+	w.intake.charge(p.QoS, 1, len(body))
 	if overQuota != nil {
 		return c.rejectPublish(w, p, in.Ticket, overQuota)
 	}
@@ -163,7 +167,6 @@ func (c *Connection) publishAuthorized(w *Worker, packet *mqtt.Publish, in sessi
 		}
 		to = to.withConnection(c)
 		capture.Store(to)
-		w.queues.Throttle(c)
 	}
 	if c.ackWhenSaved(p, unsaved, to, answer) || stored {
 		return nil

@@ -92,6 +92,7 @@ func (c *Connection) publishBurst(w *Worker, body, b []byte) (used int) {
 	}
 	c.trackInput(w, b[:used])
 	size := totalLen(payloads)
+	w.intake.charge(p.m.QoS, len(payloads), used)
 	w.countReceived(p.m.QoS, len(payloads), size)
 	w.billReceived(c.client.tenant(), len(payloads), size)
 	var n int

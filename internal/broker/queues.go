@@ -64,8 +64,11 @@ type WorkerQueues interface {
 	// no such queue. The queues use dedupOrigin to detect duplicates. m must remain valid
 	// until the outcome is reported to the AckTarget.
 	Relay(m *message.Message, backlogs []*queues.Queue, by queues.Publisher, dedupOrigin partition.DedupOrigin, to AckTarget) bool
-	// Throttle pauses reading from a publisher while too many queue writes are pending.
-	Throttle(connection *Connection)
+	// IsThrottling reports whether FindLine can return a line.
+	IsThrottling() bool
+	// FindLine returns the line in which a message with the given global topic must wait before its
+	// queues can take it, or nil. It prefers a closed line to one that only has other publishers.
+	FindLine(topic []byte, qos byte) *WaitingLine
 	// JoinGroup adds the client to the group of an accepted shared subscription, and returns true.
 	// If that would require waiting, it returns false, and the filter must be passed to Subscribe.
 	// packetID is the packet identifier of the SUBSCRIBE.

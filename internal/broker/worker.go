@@ -50,6 +50,7 @@ type Worker struct {
 	acks    []byte      // acknowledgements buffered for w.reading; see sendAck
 	settled bool        // an acknowledgement freed an in-flight slot; see pumpAfterAcks
 	work    connectionWorkMeter
+	intake  intake
 	// leases holds the queue deliveries that the current connection has acknowledged, until
 	// afterAcks settles them.
 	leases []session.SettledDelivery
@@ -87,6 +88,7 @@ type Worker struct {
 
 	reattaching    map[*Connection]struct{}     // connections that wait for their next owner
 	parked         map[uint64]*parkedConnection // by token
+	reattachedAt   int64                        // awake time of the last successful reattachment, or 0
 	reattachQueues [sessionstore.Shards]*reattachQueue
 	publishers     []*connectionTracker // see watchPublisher
 	flushes        []pendingFlush
@@ -112,6 +114,7 @@ const noLoop = -1
 
 func (b *Broker) newWorker(index int) *Worker {
 	w := &Worker{b: b, index: index}
+	w.intake.w = w
 	if b.queues != nil {
 		w.queues = b.queues.Worker(w)
 	}
@@ -163,6 +166,7 @@ func (w *Worker) EndTurn() {
 		w.flushUsage()
 	}
 	w.endLatencyTurn()
+	w.intake.spent = 0
 }
 
 // flushState proposes the commands buffered in the session and retained message shards. A shard

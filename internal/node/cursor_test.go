@@ -21,6 +21,7 @@ import (
 // idle is a queues.PumpScheduler without consumers.
 type idle struct{}
 
+func (idle) Lag() time.Duration            { return 0 }
 func (idle) Wake(*queues.Partition)        {}
 func (idle) ConsumerLost(*queues.Consumer) {}
 func (idle) QueueOpened(*queues.Queue)     {}

@@ -1,6 +1,10 @@
 package queues
 
-import "github.com/millrace-mq/millrace/internal/store/partition"
+import (
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/store/partition"
+)
 
 // PumpScheduler arranges for Partition.Pump to be called.
 type PumpScheduler interface {
@@ -13,6 +17,8 @@ type PumpScheduler interface {
 	// QueueOpened is called when a queue becomes usable, including for existing queues during Open.
 	// It is called on any goroutine with no lock held, and must not block.
 	QueueOpened(q *Queue)
+	// Lag returns how long work has recently waited inside the cluster. It must not block.
+	Lag() time.Duration
 }
 
 // DeliverySink receives the messages that a partition delivers. Its methods are called with the

@@ -64,6 +64,7 @@ type Partition struct {
 		free           []int // indexes of the unused entries in slots
 		used           int   // number of attached consumers
 		transient      transientMessages
+		flow           deliveryFlow
 		tail           tailCache
 		read           readCache
 
@@ -472,6 +473,7 @@ func (p *Partition) Pump(now int64, out DeliverySink) (more bool) {
 	d.SetLag(p.set.clock.Lag())
 	more, err := d.Pump(now)
 	p.mu.out = nil
+	p.sampleFlow(now)
 	p.pumpTransient(now, out)
 	for _, t := range p.mu.lapsed {
 		d.Ack(t)

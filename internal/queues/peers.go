@@ -53,6 +53,9 @@ const (
 	// Delivers a transient message. The body is the output of appendDelivery.
 	msgTransient   = 36
 	msgAskProgress = 37 // requests a msgProgress, because a lease is due
+	// Goes to all nodes while the queue is behind; see Queue.IsBehind. Its slot number is 0. A
+	// node of feature level 0 ignores it.
+	msgBehind = 38
 )
 
 // Kinds of query between nodes. The numbers missing from this list are used by package replicas.
@@ -114,7 +117,9 @@ func (p *Partition) AnswerQuery(what byte, about []byte) (answer any, ok bool) {
 
 // HandlePeerMessage implements replicas.PartitionMachine.
 func (p *Partition) HandlePeerMessage(node uint64, kind byte, body []byte) {
-	if r := (wire.Decoder{Rest: body}); kind >= msgMessage {
+	if r := (wire.Decoder{Rest: body}); kind == msgBehind {
+		p.queue.behindAt.Store(p.set.clock.Now())
+	} else if kind >= msgMessage {
 		p.handleLeaderMessage(node, kind, &r)
 	} else {
 		p.handleConsumerMessage(node, kind, &r)

@@ -31,6 +31,7 @@ type Queue struct {
 	limits        atomic.Pointer[partition.Settings] // settings of each partition
 	roundRobin    atomic.Uint64                      // counter that spreads messages without a key
 	deleted       atomic.Bool
+	behindAt      atomic.Int64 // see BehindAt
 
 	// reconciled follows settings once Set.reconcile has tried to configure the partitions, and has
 	// applied the capture filters.

@@ -126,6 +126,8 @@ func (r *rig) restart() {
 }
 
 // Wake implements queues.PumpScheduler, as do the next two methods.
+func (r *rig) Lag() time.Duration { return 0 }
+
 func (r *rig) Wake(p *queues.Partition) { r.wake <- p }
 
 func (r *rig) ConsumerLost(c *queues.Consumer) {

@@ -252,6 +252,13 @@ func (k *Tracker) addSuccessor(o *InputOptions, packet []byte) {
 	}
 }
 
+// HasDeliveries reports whether the client has not acknowledged all messages that it was sent.
+func (k *Tracker) HasDeliveries() bool {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	return slices.ContainsFunc(k.state.Deliveries, func(d session.ObservedDelivery) bool { return d.Stage != session.Unused })
+}
+
 // RemoveLastRequest undoes ObserveInput for the most recent SUBSCRIBE or QoS 1 or 2 PUBLISH. It is
 // called if that packet is left in the input, to be parsed again later.
 func (k *Tracker) RemoveLastRequest() {

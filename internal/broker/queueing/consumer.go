@@ -103,6 +103,7 @@ type clientConsumers struct {
 	// next message then, so that message's lease starts at the same time. If the field is 0, a
 	// lease starts when its message is delivered.
 	lastSettledAt int64
+	restingSince  int64 // when a due lease first rested since then, or 0; see isResting
 	// stuck is the message that the client was processing when a lease expired. It is cleared when
 	// the client settles any message.
 	stuck blockedMessagePosition

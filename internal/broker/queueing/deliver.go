@@ -1,6 +1,7 @@
 package queueing
 
 import (
+	"cmp"
 	"encoding/binary"
 	"math"
 	"slices"
@@ -159,6 +160,9 @@ func (w *worker) Overdue(p *queues.Partition, dc *queues.Consumer, o *partition.
 	if until > now && c.Connection() != nil {
 		return until, false
 	}
+	if g.isResting(now) {
+		return now + restPollMillis, false
+	}
 	oldest, known := c.Session().ExpireLease(cs, queues.PackToken(p, o.Token))
 	at := blockedMessagePosition{p, o.Offset}
 	begun = g.stuck == at || g.stuck.p == nil && oldest && (c.Connection() != nil || g.lost)
@@ -184,9 +188,25 @@ func (w *worker) LastSettledAt(dc *queues.Consumer) int64 {
 	c.Lock()
 	defer c.Unlock()
 	if g := consumersOf(c); g != nil && c.Connection() != nil {
+		if now := w.Turn().Awake(); g.isResting(now) {
+			return now
+		}
 		return g.lastSettledAt
 	}
 	return 0
+}
+
+// A due lease rests for at most maxRestMillis, and is checked every restPollMillis meanwhile.
+const restPollMillis, maxRestMillis = 100, 300_000
+
+// isResting reports whether the client's due leases must not expire, because the broker does not
+// read its acknowledgements. The caller must hold the client's mutex.
+func (c *clientConsumers) isResting(now int64) bool {
+	if connection := c.client.Connection(); connection == nil || !connection.IsPaused() {
+		return false
+	}
+	c.restingSince = cmp.Or(c.restingSince, now)
+	return now < c.restingSince+maxRestMillis
 }
 
 // serveFirst moves p ahead of all waiting partitions, because the client is stuck on one of p's
@@ -206,7 +226,7 @@ func (c *consumer) Settling(oldest bool, now int64) {
 		c.leased--
 		return
 	}
-	g.stuck, g.isolation.hasTimedOut = blockedMessagePosition{}, false
+	g.stuck, g.isolation.hasTimedOut, g.restingSince = blockedMessagePosition{}, false, 0
 	if oldest {
 		g.lastSettledAt = now
 	}

@@ -191,7 +191,6 @@ func (w *worker) Publish(connection *broker.Connection, p *broker.Publication, p
 		return partition.ErrTooLarge
 	}
 	w.publishTo(q, connection, p, to)
-	w.Throttle(connection)
 	return nil
 }
 

@@ -26,8 +26,10 @@ type publishBatch struct {
 	p           *queues.Partition
 	queue       partition.Batch
 	publishers  []broker.AckTarget
-	size        int
-	maxSize     int // size limit of queue; a single message may exceed it
+	window      *publishWindow // nil outside the event loops
+	size, room  int            // what the batch takes of Options.MaxUnderWay and of window
+	begunAt     int64          // awake time
+	maxSize     int            // size limit of queue; a single message may exceed it
 	outcome     replog.Outcome
 	results     partition.CommandResult // valid only if outcome.Err is nil
 	stored      int                     // number of messages stored
@@ -112,10 +114,7 @@ func (w *worker) store(q *queues.Queue, m *partition.Message, to broker.AckTarge
 	}
 	t.publishers = append(t.publishers, to)
 	w.NotePublisher(to)
-	if !w.Outside() {
-		t.size += n
-		w.outstanding += n
-	}
+	w.takeRoom(t, n)
 	w.MarkDirty()
 	if t.queue.Size() >= maxBatch || t.queue.Len() == partition.MaxBatch {
 		w.propose(t)
@@ -158,7 +157,7 @@ func (w *worker) batch(p *queues.Partition, kind batchKind) *publishBatch {
 
 func (w *worker) newBatch(p *queues.Partition, kind batchKind) *publishBatch {
 	t := w.getBatch()
-	t.p = p
+	t.p, t.window, t.begunAt = p, w.windowOf(p.Queue()), w.Turn().Awake()
 	t.maxSize = p.MaxCommand() / 2 // leaves room for any headers
 	t.loop = w.Turn().Loop()
 	if t.loop == nil {
@@ -275,27 +274,6 @@ func (w *worker) propose(t *publishBatch) {
 		t.fail(err)
 		t.complete(w)
 	}
-}
-
-// Throttle implements broker.WorkerQueues. It pauses reading from a publisher while the event loop
-// has more than Options.MaxUnderWay bytes in flight.
-func (w *worker) Throttle(connection *broker.Connection) {
-	if w.outstanding > w.all.o.MaxUnderWay && connection.PauseReading(broker.StopThrottle) {
-		w.throttled = append(w.throttled, connection)
-	}
-}
-
-// resumeThrottled resumes the paused publishers once the bytes in flight have fallen to half of the
-// limit.
-func (w *worker) resumeThrottled() {
-	if len(w.throttled) == 0 || w.outstanding > w.all.o.MaxUnderWay/2 {
-		return
-	}
-	for _, connection := range w.throttled {
-		connection.ResumeReading(broker.StopThrottle)
-	}
-	clear(w.throttled)
-	w.throttled = w.throttled[:0]
 }
 
 // Proposed implements replog.Proposer.
@@ -418,7 +396,7 @@ func (b *publishBatch) RunTask(turn *netpoll.Turn) {
 }
 
 func (b *publishBatch) complete(w *worker) {
-	w.outstanding -= b.size
+	w.releaseRoom(b)
 	b.endReservation(&b.outcome)
 	if b.outcome.Err == nil {
 		b.results = replicas.ResultOf(&b.outcome)
@@ -430,7 +408,6 @@ func (b *publishBatch) complete(w *worker) {
 		b.p.RenewDiskReserve()
 	}
 	w.putBatch(b)
-	w.resumeThrottled()
 }
 
 // refusal returns the batch's error, or partition.ErrFull if the queue was full for any of its

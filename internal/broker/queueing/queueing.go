@@ -4,6 +4,7 @@
 //
 //	publish.go         conversion of a PUBLISH to a queue message
 //	publishbatch.go    per-partition batches, their proposal and acknowledgement
+//	publishwindow.go   limits on the messages that are not stored yet
 //	batchretry.go      in-order retry of outbox batches with an unknown outcome
 //	queuefilter.go     parsing of queue and stream filters
 //	subscribe.go       SUBSCRIBE handling: creating and joining consumer groups
@@ -27,6 +28,7 @@ package queueing
 
 import (
 	"log/slog"
+	"time"
 
 	"github.com/millrace-mq/millrace/internal/broker"
 	"github.com/millrace-mq/millrace/internal/platform/clock"
@@ -80,7 +82,10 @@ func (q *Queues) Has(filter string) bool {
 
 // Worker implements broker.Queues.
 func (q *Queues) Worker(w *broker.Worker) broker.WorkerQueues {
-	return &worker{Worker: w, all: q, open: map[*queues.Partition]*publishBatch{}, orderedBatches: map[*queues.Partition][]*publishBatch{}}
+	return &worker{
+		Worker: w, all: q, open: map[*queues.Partition]*publishBatch{}, orderedBatches: map[*queues.Partition][]*publishBatch{},
+		windows: publishWindows{byQueue: map[*queues.Queue]*publishWindow{}},
+	}
 }
 
 // worker holds the queue state of one broker worker. It implements broker.WorkerQueues.
@@ -96,12 +101,11 @@ type worker struct {
 	orderedBatches map[*queues.Partition][]*publishBatch // ordered batches; see batchretry.go
 	spare          []*publishBatch                       // pool of batches
 	// bufs is a pool of command buffers, limited to spareBytes.
-	bufs        [][]byte
-	bufBytes    int                  // total capacity of bufs
-	outstanding int                  // bytes in batches whose outcome is pending
-	throttled   []*broker.Connection // publishers paused until fewer bytes are outstanding
-	capture     capturedMessage      // the message being published
-	matches     topic.Matches[queues.Queue]
+	bufs     [][]byte
+	bufBytes int // total capacity of bufs
+	windows  publishWindows
+	capture  capturedMessage // the message being published
+	matches  topic.Matches[queues.Queue]
 
 	// The following fields are used for delivery.
 	//
@@ -142,6 +146,9 @@ func (w *worker) EndTurn() {
 // Wake implements queues.PumpScheduler. It schedules delivery of the partition's messages on the
 // event loop that is assigned to the partition.
 func (q *Queues) Wake(p *queues.Partition) { q.b.Loop(p.Serial).Post(&partitionPumpTask{q, p}) }
+
+// Lag implements queues.PumpScheduler.
+func (q *Queues) Lag() time.Duration { return q.b.Overload.DeliveryLag() }
 
 type partitionPumpTask struct {
 	q *Queues

@@ -151,7 +151,8 @@ func (l *ClusterLog) openReplica() error {
 	// replog/pace.go). Every node acts on the catalog's contents, so followers must apply its
 	// entries without delay.
 	c.Unpaced = l.group == catalog.Group
-	_, c.BorrowsData = l.machine.(PartitionMachine)
+	_, isPartition := l.machine.(PartitionMachine)
+	c.BorrowsData, c.HasFlowControl = isPartition, isPartition
 	if m, ok := l.machine.(sessionMachine); ok {
 		c.Machine = leaderAwareDurableMachine{m, l}
 		c.PacedEarly = true

@@ -18,10 +18,10 @@ type standaloneLogs struct {
 
 // Open implements ReplicatedLogs.
 func (l *standaloneLogs) Open(group uint64, m replog.StateMachine, r ReplicationSettings, _ *catalog.Placement) (ReplicatedLog, error) {
-	_, borrows := m.(PartitionMachine)
+	_, isPartition := m.(PartitionMachine)
 	g, err := l.host.Open(replog.GroupConfig{
 		ID: group, Replica: 1, Machine: m, Members: []replog.Member{{Replica: 1, Node: l.node}},
-		Settings: replog.GroupSettings{Mode: r.Mode, MinInSync: r.MinInSync}, BorrowsData: borrows,
+		Settings: replog.GroupSettings{Mode: r.Mode, MinInSync: r.MinInSync}, BorrowsData: isPartition, HasFlowControl: isPartition,
 	})
 	if err != nil {
 		return nil, err

@@ -18,14 +18,15 @@ import (
 // Group is the local replica of a replicated log. Its methods are safe for concurrent use.
 type Group struct {
 	// These fields do not change after creation.
-	host       *Host
-	id         uint64
-	replica    uint64
-	machine    StateMachine
-	maxCommand int
-	paceFrom   int64 // the group is paced once the host has this many busy groups
-	borrows    bool
-	ended      chan struct{} // closed when the group has stopped
+	host           *Host
+	id             uint64
+	replica        uint64
+	machine        StateMachine
+	maxCommand     int
+	paceFrom       int64 // the group is paced once the host has this many busy groups
+	borrows        bool
+	hasFlowControl bool
+	ended          chan struct{} // closed when the group has stopped
 
 	// These fields control how the replica uses the disk reserve, the space that is set aside for
 	// when the disk is full; see admitAppend.
@@ -128,6 +129,7 @@ func newGroup(h *Host, cfg GroupConfig) (*Group, error) {
 		host: h, id: cfg.ID, replica: cfg.Replica, machine: cfg.Machine, store: store,
 		ended: make(chan struct{}), appliedIndex: env.applied,
 		maxCommand: h.MaxCommand(), paceFrom: h.choosePaceFrom(cfg.Unpaced, cfg.PacedEarly), borrows: cfg.BorrowsData, reserveShare: cfg.ReserveShare,
+		hasFlowControl: cfg.HasFlowControl,
 	}
 	store.g = g
 	g.settings.Store(&cfg.Settings)

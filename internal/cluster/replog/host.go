@@ -122,6 +122,7 @@ type Host struct {
 		some   chan struct{} // wakes the tick goroutine when a group is added
 	}
 	stuckTransfers atomic.Uint64 // see CountStuckTransfers
+	starved        atomic.Int64  // see StarvedTime
 	busyGroups     atomic.Int64  // number of groups that were active at the last tick
 	totalTailBytes atomic.Int64  // bytes applied by all groups since their last snapshots
 	readAheadBytes atomic.Int64  // bytes that all groups have read from disk for lagging followers
@@ -176,6 +177,9 @@ type GroupConfig struct {
 	// returns. Replay at startup then does not need to copy the data, and a single replica reuses
 	// the memory of its entries.
 	BorrowsData bool
+	// HasFlowControl declares that the proposers limit what they have in flight. Proposals beyond
+	// Options.MaxUncommitted then wait in order, instead of failing with ErrBusy.
+	HasFlowControl bool
 	// ReserveShare returns how much of the reserved disk space the replica may use to store entries
 	// received from its leader. catchingUp is true if entries after the received ones are already
 	// committed. A worker calls the function while disk space is low, and the function must not

@@ -40,7 +40,7 @@ type pendingCommandFrame struct {
 // Propose submits a command to the group. This replica must be the leader. Concurrent proposals are
 // batched into one entry. If the command is rejected immediately, Propose returns the error and
 // does not call p.Proposer. Otherwise p.Proposer receives the outcome. Propose returns ErrBusy if
-// the pending proposals would exceed Options.MaxUncommitted.
+// the pending proposals would exceed Options.MaxUncommitted; see GroupConfig.HasFlowControl.
 func (g *Group) Propose(p Proposal) error {
 	switch l := g.Leadership(); {
 	case len(p.Data) > g.maxCommand:
@@ -57,7 +57,7 @@ func (g *Group) Propose(p Proposal) error {
 	switch {
 	case g.mu.ended:
 		return ErrStopped
-	case g.mu.waiting > 0 && g.mu.waiting+len(p.Data) > g.host.opt.MaxUncommitted:
+	case !g.hasFlowControl && g.mu.waiting > 0 && g.mu.waiting+len(p.Data) > g.host.opt.MaxUncommitted:
 		// The limit applies only if other proposals are pending, so a single command may exceed it.
 		return ErrBusy
 	}

@@ -53,7 +53,7 @@ func (d *Dispatcher) deliver(c *groupDispatchState, now int64, budget *int) erro
 		}
 	}
 	c.retryDeferred()
-	waitingLimit := maxWaiting / max(1, len(d.m.groups))
+	waitingLimit := d.waitingLimit()
 	for len(c.open) > 0 && *budget > 0 && d.leases.used < MaxLeases && len(c.waiting) < waitingLimit && d.hasRoomForDenials(c, waitingLimit) {
 		it, fresh, ok := d.peekDeliverable(c)
 		if !ok {
@@ -68,6 +68,9 @@ func (d *Dispatcher) deliver(c *groupDispatchState, now int64, budget *int) erro
 	}
 	return nil
 }
+
+// waitingLimit returns how many messages of one group may wait for a delay or a backoff.
+func (d *Dispatcher) waitingLimit() int { return maxWaiting / max(1, len(d.m.groups)) }
 
 // errNoMember means that the next message must wait, although a member has capacity.
 var errNoMember = errors.New("queue: no suitable member has capacity")
@@ -263,6 +266,7 @@ func (d *Dispatcher) offer(c *groupDispatchState, m *GroupMember, it pendingDeli
 		s.count--
 		d.makeDeadLetter(c, n, why)
 	default:
+		c.leaseCount++
 		if lease := d.m.settings.Lease; lease > 0 && !c.stream {
 			d.leases.setDeadline(n, now-d.lag+lease)
 		}

@@ -35,6 +35,7 @@ type groupDispatchState struct {
 	evacuations   uint            // number of keys that evacuateKeys has moved
 	number        uint64          // group ID when this state was created; differs after a seek
 	next          uint64          // no offset from here on has been examined yet
+	leaseCount    uint64          // see GroupFlow.Leases
 	admittedEnd   uint64          // returnedEnd at the last call of admitReturned
 	nextLocation  messageLocation // read position for first deliveries
 	retryLocation messageLocation // read position for redeliveries and dead letters

@@ -325,6 +325,14 @@ func (c *Conn) Resume() {
 	}
 }
 
+// FinishResume passes the unconsumed input to the handler at once, if Resume has been called. It
+// reads nothing from the socket. It must be called on the connection's loop, from a task or a job.
+func (c *Conn) FinishResume() {
+	if c.handler != nil && c.flags.Load()&(flagHeld|flagsNoRead) == flagHeld {
+		c.loop.resume(c)
+	}
+}
+
 // Unread inserts a copy of b before the unconsumed input of a paused connection. It must be called
 // on the connection's loop, but not from the connection's Handler.Data.
 func (c *Conn) Unread(b []byte) {

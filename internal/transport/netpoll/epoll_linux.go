@@ -140,6 +140,7 @@ func (e *epoll) setAlarm(now time.Time, timeout int64) {
 }
 
 func (e *epoll) dispatch(l *Loop) {
+	l.turn.isSaturated = e.found == maxEvents
 	for i := range e.found {
 		ev := &e.events[i]
 		number := uint64(uint32(ev.Fd)) | uint64(uint32(ev.Pad))<<32

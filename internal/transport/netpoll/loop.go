@@ -41,6 +41,7 @@ type Loop struct {
 	poll   pollBackend
 
 	longestTurn atomic.Int64 // in nanoseconds; see Poller.TakeLongestTurn
+	lastTurn    atomic.Int64 // in nanoseconds; see InputDelay
 
 	// The following fields are owned by the goroutine that drives the loop.
 	turn            Turn
@@ -79,6 +80,15 @@ func (l *Loop) Index() int { return l.index }
 // Connections returns how many connections the loop owns.
 func (l *Loop) Connections() int { return int(l.conns.Load()) }
 
+// InputDelay returns how long input has waited for the loop's last turn to end, or 0 while the loop
+// sleeps. A posted task does not show that delay, because it can run in the turn that posts it.
+func (l *Loop) InputDelay() time.Duration {
+	if l.queue.sleeping.Load() {
+		return 0
+	}
+	return time.Duration(l.lastTurn.Load())
+}
+
 // run is the loop's goroutine. It runs until Poller.Stop is called.
 func (l *Loop) run() {
 	defer l.poller.loops.done.Done()
@@ -92,6 +102,7 @@ func (l *Loop) run() {
 		l.sharing.recordTurn(begin, end, rested)
 		l.coalescer.recordTurn(begin, l.poller.options.CoalesceInterval)
 		l.recordTurnDuration(end.Sub(begin))
+		l.lastTurn.Store(int64(end.Sub(begin)))
 		if len(l.jobs) > 0 {
 			runtime.Gosched() // jobs could otherwise occupy all processors
 		}
@@ -186,6 +197,7 @@ func (l *Loop) runTurn(now time.Time) {
 	l.turn.end(&l.calls)
 	if l.inputWork > 0 {
 		l.poller.options.Clock.NoteActivity()
+		time.Sleep(l.poller.options.InputCost * time.Duration(l.inputWork) / ConnCost)
 	}
 }
 

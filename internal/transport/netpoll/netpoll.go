@@ -69,6 +69,9 @@ type Options struct {
 	// JobPause is how long a loop with unfinished jobs waits for other events between turns. It is
 	// 0 except in tests, which use it to make events happen in the middle of a job.
 	JobPause time.Duration
+	// InputCost is how long a loop sleeps for each ConnCost of input that it has handled. It is 0
+	// except in simulations, where it gives a loop a capacity.
+	InputCost time.Duration
 	// Clock is the node's clock. If nil, the poller creates its own.
 	Clock *clock.Clock
 	// Listen, if not nil, replaces net.Listen for the portable back end.

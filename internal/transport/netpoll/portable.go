@@ -35,6 +35,9 @@ type portableConn struct {
 	multiplexes atomic.Bool
 
 	held bool // owned by the loop; the last read is on hold until Resume
+
+	// loopLateAt is when a drainedTask has waited longer than its write took, in Unix nanoseconds.
+	loopLateAt atomic.Int64
 }
 
 // read is the connection's reader goroutine. It exits when conn is closed.
@@ -151,7 +154,7 @@ func writePieces(conn net.Conn, pieces net.Buffers) (int64, error) {
 // write runs on the connection's writer goroutine, with bufs as scratch space. It returns when the
 // backlog is empty, or when a write fails, for example because conn was closed.
 func (p *portableConn) write(bufs [][]byte) {
-	c := p.c
+	c, began := p.c, time.Now()
 	var err error
 	c.mu.Lock()
 	for err == nil && c.out != nil && c.out.size > 0 && c.flags.Load()&flagCorked == 0 {
@@ -182,6 +185,8 @@ func (p *portableConn) write(bufs [][]byte) {
 		c.loop.enqueueConn(c)
 	}
 	if !p.multiplexes.Load() {
+		now := time.Now()
+		p.loopLateAt.Store(now.Add(now.Sub(began) + minLoopDelay).UnixNano())
 		c.loop.Post((*drainedTask)(p))
 	}
 }
@@ -190,8 +195,16 @@ func (p *portableConn) write(bufs [][]byte) {
 // is empty.
 type drainedTask portableConn
 
+// minLoopDelay is the shortest wait of a drainedTask that shows a busy loop.
+const minLoopDelay = 2 * time.Millisecond
+
 func (d *drainedTask) RunTask(t *Turn) {
-	if c := d.c; !c.refill(t) && c.handler != nil && c.flags.Load()&flagsNoSend == 0 && c.backlogBytes.Load() == 0 {
+	// If the loop is slower than the socket, one quantum in each turn would limit the deliveries.
+	size := outputQuantum
+	if time.Now().UnixNano() > d.loopLateAt.Load() {
+		size *= maxRefills
+	}
+	if c := d.c; !c.refillWith(t, size) && c.handler != nil && c.flags.Load()&flagsNoSend == 0 && c.backlogBytes.Load() == 0 {
 		c.handler.Drained(t)
 	}
 }

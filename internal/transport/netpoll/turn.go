@@ -23,7 +23,8 @@ type Turn struct {
 	used  int           // total bytes used in all chunks
 	dirty []*Conn       // connections to flush; may contain duplicates
 
-	budget int // see Budget
+	budget      int  // see Budget
+	isSaturated bool // see IsSaturated
 
 	// unwritten holds the most recent segments that a connection could not write. It lets
 	// sharedCopy detect that a second connection needs a copy of the same segment.
@@ -87,6 +88,10 @@ func (t *Turn) Now() int64 { return t.now }
 // Awake returns the awake time at the start of the turn, in milliseconds. Awake time excludes
 // periods in which the process was suspended, so use it for peer timeouts.
 func (t *Turn) Awake() int64 { return t.awake }
+
+// IsSaturated reports whether more sockets may be ready than this turn reads. Input then waits in
+// the kernel, in the order of its arrival.
+func (t *Turn) IsSaturated() bool { return t.isSaturated }
 
 // Loop returns the loop that runs this turn, or nil for a turn of Poller.Turn.
 func (t *Turn) Loop() *Loop { return t.loop }

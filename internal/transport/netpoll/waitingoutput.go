@@ -118,14 +118,17 @@ func (o *outputBuffer) dropWaiting() {
 
 // refill passes on the next quantum of waiting output if the backlog is empty, and reports whether
 // it did. It must be called on the loop.
-func (c *Conn) refill(t *Turn) bool {
+func (c *Conn) refill(t *Turn) bool { return c.refillWith(t, outputQuantum) }
+
+// refillWith is like refill, but passes on about size bytes.
+func (c *Conn) refillWith(t *Turn, size int) bool {
 	c.mu.Lock()
 	o := c.out
 	if o == nil || o.waitingSize == 0 || o.size > 0 || c.flags.Load()&(flagAborting|flagClosed|flagBroken|flagCorked) != 0 {
 		c.mu.Unlock()
 		return false
 	}
-	o.takeWaiting(t, outputQuantum)
+	o.takeWaiting(t, size)
 	c.mu.Unlock()
 	c.flush(t)
 	return true
