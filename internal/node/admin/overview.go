@@ -104,7 +104,7 @@ type Listener struct {
 
 // Alarm is a condition that needs an operator's attention.
 type Alarm struct {
-	Code     string   `json:"code" doc:"Machine-readable alarm code: disk_failed, disk_full, disk_low, disk_slow, link_slow, tables_failing, data_damaged, data_repaired, data_quarantined, memory, loop_lag, connect_overload, crl_stale, access_source_failing, messages_lost, unmatched_messages, queue_full, queue_grows, no_members, qos0_consumers, dead_letters, dead_letters_full, group_backlog, client_backlog, sessions_full, certificate, contested_client, denied_client, losing_client, slow_client, stuck_client, connector_waits, connector_lost_rows, connector_shared_progress, node_down, node_lagging, no_quorum, other_cluster, config_not_in_effect, config_unapplied, feature_unavailable, restart_required."`
+	Code     string   `json:"code" doc:"Machine-readable alarm code: disk_failed, disk_full, disk_low, disk_slow, link_slow, tables_failing, data_damaged, data_repaired, data_quarantined, memory, loop_lag, overloaded, cpu_throttled, connect_overload, crl_stale, access_source_failing, messages_lost, unmatched_messages, queue_full, queue_grows, no_members, qos0_consumers, dead_letters, dead_letters_full, group_backlog, client_backlog, sessions_full, certificate, contested_client, denied_client, losing_client, slow_client, stuck_client, connector_waits, connector_lost_rows, connector_shared_progress, node_down, node_lagging, no_quorum, other_cluster, config_not_in_effect, config_unapplied, feature_unavailable, restart_required."`
 	Severity string   `json:"severity" enum:"critical,warning"`
 	Subject  string   `json:"subject,omitempty" doc:"Name of the affected queue, client, connector, listener or node."`
 	Text     string   `json:"text"`

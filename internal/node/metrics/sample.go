@@ -34,6 +34,13 @@ type Sample struct {
 	ConnectsAbandoned [2]uint64 `metric:"connects_abandoned_total" label:"stage" values:"tls,login" help:"Connections that closed while they waited for their TLS handshake or authentication, usually because the client timed out."`
 	ConnectsShed      [2]uint64 `metric:"connects_shed_total" label:"stage" values:"tls,login" help:"Connections that the node closed because it was overloaded, by stage. 'tls': queued TLS handshakes reached their memory limit, one eighth of node.memory_limit. 'login': too many clients were waiting for authentication, or authentication timed out."`
 
+	PublishersWaiting uint64 `metric:"publishers_waiting" help:"Publishers whose next message stays unread, because the broker finishes earlier work first."`
+	PublisherWaits    uint64 `metric:"publisher_waits_total" help:"Times that a publisher has begun to wait."`
+	PublisherWaitTime uint64 `metric:"publisher_wait_seconds_total" unit:"us" help:"Time that all publishers together have waited. Divide its rate by that of millrace_publisher_waits_total for the mean wait."`
+	QueuesBehind      uint64 `metric:"queues_behind" help:"Queues and backlogs whose publishers were slowed in the last 10 seconds, because the broker could not deliver faster. If a backlog grows while this is 0, its consumers are behind."`
+	ThrottledPeriods  uint64 `metric:"cpu_throttled_periods_total" help:"Scheduling periods, usually of 100 ms, in which the node has reached the CPU limit of its container."`
+	ThrottledTime     uint64 `metric:"cpu_throttled_seconds_total" unit:"us" help:"Time for which the CPU limit has stopped the node, summed over the CPUs."`
+
 	Connects        [2]uint64            `metric:"connects_total" label:"result" values:"accepted,refused" help:"CONNECT packets processed, by result."`
 	ConnectsRefused [5]uint64            `metric:"connects_refused_total" label:"reason" values:"password,not_authorized,client_id,no_answer,other" help:"CONNECT packets refused, by reason. 'password': the user is unknown, or the password or token is wrong. 'not_authorized': a required user name is missing, the will message is not allowed, or the certificate is revoked. 'client_id': the client ID is invalid or belongs to another user. 'no_answer': authentication did not complete in time; the client should retry."`
 	Disconnects     [10]uint64           `metric:"disconnects_total" label:"cause" values:"lost,disconnect,taken_over,keep_alive_timeout,protocol_error,over_limit,server_shutdown,kicked,redirected,removed" help:"Client disconnections, by cause. 'lost': the network failed, or the client closed the connection without DISCONNECT. 'kicked': an operator disconnected the client. 'removed': the broker deleted the session because its subscriptions used too much memory."`

@@ -29,6 +29,7 @@ type alarms struct {
 	// backlogs holds the connected clients that had a backlog at the last measurement.
 	backlogs map[string]slowClient
 	limits   limitWatch
+	overload overloadWatch
 	losses   []lossRecord
 }
 
@@ -67,6 +68,7 @@ func (a *alarms) update(p *Sources, s *metrics.Sample, now int64) {
 	a.limits.begin(now)
 	a.checkDiskAndMemory(p, s)
 	a.checkLoopLag(s)
+	a.checkOverload(s, now)
 	a.checkConnectQueue(p, s)
 	a.checkDamage(p.Store.ReportDamage())
 	troubles := p.Broker.Refusals().List("", netip.Addr{}, 1000)
@@ -201,7 +203,7 @@ func (a *alarms) checkQueues(p *Sources, s *metrics.Sample, now int64, troubles 
 	a.trackGrowth(depths, now/60_000)
 	for name, depth := range s.OneQueueDepth {
 		if d := a.depths[name]; len(d) > growthMinutes && !catalog.IsDeadLetterQueue(name) {
-			a.add("queue_grows", "warning", name, "%s", describeGrowth(depth, d))
+			a.add("queue_grows", "warning", name, "%s; %s", describeGrowth(depth, d), adviseOnGrowth(p.Store.Queues.Find([]byte(name)), now))
 		}
 		if letters := s.OneQueueDeadLetters[name]; letters > 0 {
 			unit := "dead letters"

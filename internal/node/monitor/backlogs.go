@@ -61,7 +61,7 @@ func (a *alarms) checkBacklogs(p *Sources) {
 		case !isServed:
 			add("no_members", q.Name, "the group has no connected member, and its backlog has a depth of %d", s.Depth)
 		case len(a.depths[q.Name]) > growthMinutes:
-			add("queue_grows", q.Name, "%s", describeGrowth(s.Depth, a.depths[q.Name]))
+			add("queue_grows", q.Name, "%s; %s", describeGrowth(s.Depth, a.depths[q.Name]), adviseOnGrowth(q, p.Poller.Clock().Now()))
 		}
 	}
 	a.checkSessions(p.Broker.Share.Status())

@@ -7,13 +7,30 @@ import (
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 )
 
-// measureLoops posts a probe task to every event loop, and returns the longest time that one of
-// these tasks waited before it ran. It returns 0 if stop is closed first.
-func (m *Monitor) measureLoops(stop <-chan struct{}) (slowest time.Duration) {
-	loops := m.sources.Poller.Loops()
+const (
+	// The probes begin after delays that spread evenly over a schedulingPeriod.
+	probeDelayStep = 37 * time.Millisecond
+	// timerPrecision is how late a timer can fire in a process that is not stopped.
+	timerPrecision = 2 * time.Millisecond
+)
+
+// measureLoops returns the longest time that a task for each event loop waits before it runs. It
+// returns 0 if stop is closed first. number counts the calls.
+//
+// Like a packet, the tasks arrive at a moment that was chosen in advance. The time for which a CPU
+// limit has stopped the process then counts too.
+func (m *Monitor) measureLoops(stop <-chan struct{}, number int) (slowest time.Duration) {
+	loops, sent := m.sources.Poller.Loops(), time.Now().Add(time.Duration(number)*probeDelayStep%schedulingPeriod)
+	select {
+	case <-time.After(time.Until(sent)):
+	case <-stop:
+		return 0
+	}
+	if time.Since(sent) < timerPrecision {
+		sent = time.Now()
+	}
 	took := make(chan time.Duration, len(loops))
 	for _, l := range loops {
-		sent := time.Now()
 		l.Do(func(*netpoll.Turn) { took <- time.Since(sent) })
 	}
 	for range loops {

@@ -118,7 +118,7 @@ func (m *Monitor) Run(stop <-chan struct{}) {
 			return
 		case now := <-probe.C:
 			nodes.check()
-			probes = append(probes, m.measureLoops(stop))
+			probes = append(probes, m.measureLoops(stop, len(probes)))
 			seconds := min(max(1, int(now.Sub(probed).Round(time.Second)/time.Second)), len(turns))
 			copy(turns[seconds:], turns[:])
 			clear(turns[:seconds])
@@ -136,7 +136,7 @@ func (m *Monitor) Run(stop <-chan struct{}) {
 				first = false
 			}
 			if len(probes) == 0 {
-				probes = append(probes, m.measureLoops(stop))
+				probes = append(probes, m.measureLoops(stop, len(probes)))
 			}
 			m.measure(probes)
 			probes = probes[:0]

@@ -42,6 +42,7 @@ func (m *Monitor) Sample(s *metrics.Sample) {
 	s.AdmissionLag, s.BackgroundTasks = uint64(pacer.Lag.Microseconds()), uint64(pacer.WaitingTasks)
 	abandoned, shed := m.sources.Broker.Access.UnfinishedLogins()
 	s.ConnectsAbandoned, s.ConnectsShed = [2]uint64{m.sources.Poller.AbandonedHandshakes(), abandoned}, [2]uint64{s.Refused[netpoll.Overloaded], shed}
+	m.sampleOverload(s)
 	m.sampleConnectors(s)
 	c := m.sources.Broker.Count
 	s.Connects = [2]uint64{c(broker.ConnectsAccepted), c(broker.ConnectsRefused)}
