@@ -207,6 +207,13 @@ func (c *Client) Connection() *Connection { return c.activeConn }
 // client's mutex.
 func (c *Client) Consumers() QueueConsumers { return c.readRare().consuming }
 
+// hasConsumers reports whether Consumers is not nil. The caller must not hold c.mu.
+func (c *Client) hasConsumers() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.Consumers() != nil
+}
+
 // SetConsumers replaces the client's queue consumers. The caller must hold the client's mutex.
 func (c *Client) SetConsumers(g QueueConsumers) {
 	if g != nil || c.rare != nil {

@@ -261,7 +261,7 @@ func (w *Worker) beginReattach(socket *netpoll.Conn, k *connectionTracker, err e
 // has the socket.
 func (w *Worker) finishReattach(c *Connection) {
 	w.Count(Reattached, 1)
-	w.reattachQueueOf(c.rare.tracker).progressAt = w.turn.Awake()
+	w.reattachQueueOf(c.rare.tracker).progressAt, w.reattachedAt = w.turn.Awake(), w.turn.Awake()
 	w.endReattach(c)
 	if c.rare.tracker.timedOut { // the owner can now publish the will
 		c.end = session.KeepAliveExpired
@@ -290,9 +290,6 @@ func (c *Connection) isUnattachedSocket() bool {
 	return c.tracking == reattaching && c.rare.tracker != nil && c.state == connWaiting
 }
 
-// ownerPatience is how long reattachments wait for an owner that is reachable but accepts none.
-const ownerPatience = time.Minute
-
 // expectsOwner reports whether the connection is being reattached, and should keep waiting. A slow
 // owner is no reason to close it, because a reconnect would add to that owner's load.
 func (c *Connection) expectsOwner(w *Worker) bool {
@@ -300,11 +297,7 @@ func (c *Connection) expectsOwner(w *Worker) bool {
 		return false
 	}
 	q := w.reattachQueueOf(c.rare.tracker)
-	now := w.turn.Awake()
-	if now-q.progressAt < proxy.Timeout.Milliseconds() {
-		return true
-	}
-	return now-max(q.progressAt, q.activeSince) < ownerPatience.Milliseconds() && w.b.peers.HasOwner(q.shard)
+	return q.mayWait(w.turn.Awake(), w.b.peers.HasOwner(q.shard))
 }
 
 // endReattach passes the turn of a connection that has been reattached or closed to the next one.

@@ -132,7 +132,7 @@ func (f *forwardedConnect) IsProgressing(t *netpoll.Turn) bool {
 func (f *forwardedConnect) TimedOut(t *netpoll.Turn) {
 	w := f.connection.b.worker(t)
 	if f.connect.reattach != nil {
-		w.reattachQueueOf(f.tracker).closeAll()
+		w.reattachQueueOf(f.tracker).closeStranded()
 	}
 	f.connection.Log(slog.LevelInfo, "connection closed: no node is currently serving the client's session", "client", f.connect.id())
 	w.Count(ConnectsRefused, 1)
@@ -268,6 +268,10 @@ func (s ownedSessions) Closing(handler netpoll.Handler, cause session.Disconnect
 		defer c.client.mu.Unlock()
 		c.client.setFlag(willInGrace, hasWillGrace)
 	}
+}
+
+func (s ownedSessions) Moving(t *netpoll.Turn, handler netpoll.Handler) {
+	handler.(*Connection).leaveSession(t)
 }
 
 func (s ownedSessions) DiscardWill(handler netpoll.Handler) {

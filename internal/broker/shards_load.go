@@ -425,9 +425,12 @@ func (sh *Shards) unloadSessions(shards []*sessionstore.Shard) (sessions int) {
 		return true
 	}
 	var later [sessionstore.Shards][]*Client
-	for _, onlyOnline := range []bool{true, false} { // connections wait for their release
+	// Connections wait for their release, and a fleet's messages wait for its workers.
+	isOnline := func(c *Client) bool { return c.hasFlag(online) }
+	isWorker := func(c *Client) bool { return isOnline(c) && c.hasConsumers() }
+	for _, isDue := range []func(*Client) bool{isWorker, isOnline, func(*Client) bool { return true }} {
 		sh.b.clients.eachIn(maskOf(shards), func(c *Client) {
-			if !c.hasFlag(isDurable) || onlyOnline && !c.hasFlag(online) || !sh.b.clients.remove(c, isOf) {
+			if !c.hasFlag(isDurable) || !isDue(c) || !sh.b.clients.remove(c, isOf) {
 				return
 			}
 			sessions++
@@ -468,6 +471,9 @@ func (u *sessionUnloader) run(b *Broker) {
 		if done { // the timers would keep the sessions in memory until they expire
 			b.expiry.RemoveIf(func(c *Client) bool { return c.hasFlag(dead) })
 			return
+		}
+		if i >= 0 {
+			b.Overload.pacer.Wait(fairshare.Cleanup, time.Since(began))
 		}
 		select {
 		case <-time.After(pause):

@@ -3,11 +3,11 @@ package broker
 import (
 	"errors"
 	"io"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/broker/proxy"
 	"github.com/millrace-mq/millrace/internal/platform/fairshare"
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
@@ -246,12 +246,38 @@ func (q *reattachQueue) begin(list []*parkedConnection, count int) (rest []*park
 
 var errNoOwner = errors.New("no node is currently serving the client's session")
 
-// closeAll closes the parked connections of a shard that has stopped accepting reattachments.
-func (q *reattachQueue) closeAll() {
-	for _, p := range slices.Concat(q.urgent, q.idle) {
+// ownerPatience is how long reattachments wait for an owner that is reachable but accepts none, or
+// for a shard that gets no owner while other shards accept connections.
+const ownerPatience = time.Minute
+
+// isClusterProgressing reports whether any shard has recently accepted a connection of this loop.
+func (q *reattachQueue) isClusterProgressing(now int64) bool {
+	return q.w.reattachedAt != 0 && now-q.w.reattachedAt < proxy.Timeout.Milliseconds()
+}
+
+// mayWait reports whether a reattachment that has waited for proxy.Timeout should go on.
+func (q *reattachQueue) mayWait(now int64, hasOwner bool) bool {
+	if now-q.progressAt < proxy.Timeout.Milliseconds() {
+		return true
+	}
+	return now-max(q.progressAt, q.activeSince) < ownerPatience.Milliseconds() && (hasOwner || q.isClusterProgressing(now))
+}
+
+// takeStranded removes the parked connections that must close after a reattachment has timed out.
+// The idle ones need no owner yet, so they stay while the cluster makes progress.
+func (q *reattachQueue) takeStranded(now int64) (stranded []*parkedConnection) {
+	stranded, q.urgent = q.urgent, nil
+	if !q.isClusterProgressing(now) {
+		stranded, q.idle = append(stranded, q.idle...), nil
+	}
+	return stranded
+}
+
+// closeStranded closes the parked connections of a shard that has stopped accepting reattachments.
+func (q *reattachQueue) closeStranded() {
+	for _, p := range q.takeStranded(q.w.turn.Awake()) {
 		p.socket.Loop().DoBulk(func(*netpoll.Turn) { p.reattach(errNoOwner) })
 	}
-	q.urgent, q.idle = nil, nil
 }
 
 // parkedConnection is the netpoll.HangupHandler of a socket that waits for its turn to be
