@@ -93,3 +93,23 @@ func TestShardMoveWaitsForAllNodes(t *testing.T) {
 		}
 	})
 }
+
+func TestLeadershipReturnsWhenTheLagAllows(t *testing.T) {
+	peers := NewPeers(1, nil, nil)
+	peers.nodes.Store(&[]catalog.Node{{Number: 1}, {Number: 2}})
+	var load overloadDetector
+	for i, c := range []struct {
+		lag    time.Duration
+		checks int
+		waits  bool
+	}{{time.Minute, 1, false}, {0, 8, false}, {overloadLag, 4, true}, {0, 2, true}, {0, 6, false}} {
+		for range c.checks {
+			peers.setOwnFlag(flagOverloaded, load.record(c.lag))
+		}
+		for _, l := range []*ClusterLog{{peers: peers, machine: sessionMachine{}}, {peers: peers}} {
+			if l.mustDelayMove() != c.waits {
+				t.Errorf("step %d: the move waits: %t", i, !c.waits)
+			}
+		}
+	}
+}

@@ -36,6 +36,11 @@ type Options struct {
 	Disk *wal.Log
 	// Room measures this node's disk without blocking. It may be nil.
 	Room func() Room
+	// Lag returns how long work has recently waited on this node, without blocking. It may be nil.
+	Lag func() time.Duration
+	// RetainedBudget returns the memory that retained messages may take on this node, in bytes. It
+	// must not block, and is nil if the memory is not limited.
+	RetainedBudget func() int64
 	// Sessions holds the state machines of the catalog.SessionShards session shards. It is nil
 	// unless sessions are replicated across a cluster.
 	Sessions []SessionShard

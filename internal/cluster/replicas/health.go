@@ -2,6 +2,7 @@ package replicas
 
 import (
 	"context"
+	"encoding/binary"
 	"slices"
 	"sync"
 	"time"
@@ -19,9 +20,10 @@ const (
 	flagMoving                             // handOverPaced is moving a session shard
 	flagBusy                               // see SessionShard.IsNodeBusy
 	flagRecovering                         // see SessionShard.IsNodeRecovering
+	flagOverloaded                         // see overloadDetector
 
 	// sessionFlags are the flags that setOwnFlag changes.
-	sessionFlags = flagNotServing | flagMoving | flagBusy | flagRecovering
+	sessionFlags = flagNotServing | flagMoving | flagBusy | flagRecovering | flagOverloaded
 )
 
 const (
@@ -53,6 +55,7 @@ func (con *Controller) monitorHealth() {
 	var lagging, unavailable, short logStreaks
 	var disk slowDiskDetector
 	var start slowStartDetector
+	var load overloadDetector
 	var links map[uint64]linkProbe
 	isBehind := func(l *ClusterLog) bool { return l.isCatchingUp() || links[l.leaderNode()].backlogged && l.isVoter() }
 	for x, lowChecks := con.o.Peers, 0; ; {
@@ -65,13 +68,14 @@ func (con *Controller) monitorHealth() {
 		} else if len(behind) > 0 {
 			flags = flagLagging
 		}
-		if con.o.Disk != nil && disk.recordLatency(con.o.Disk.WriteLatency()) {
+		if con.o.Disk != nil && disk.recordLatency(con.o.Disk.WriteLatency(), host.StarvedTime()) {
 			flags |= flagDiskSlow
 		}
 		hasChanged := x.setHealth(x.node, flags)
 		if hasChanged {
 			con.log.Info("node health changed", "disk_low", flags&flagDiskLow != 0, "disk_slow", flags&flagDiskSlow != 0, "lagging", flags&flagLagging != 0)
 		}
+		hasChanged = con.updateRetainedBudget() || hasChanged
 		if x.setOwnRoom(con.ownRoom()) || hasChanged {
 			for _, n := range x.Nodes() {
 				x.sendHealth(n.Number)
@@ -79,6 +83,7 @@ func (con *Controller) monitorHealth() {
 		}
 		x.setOwnFlag(flagBusy, len(con.o.Sessions) > 0 && con.o.Sessions[0].IsNodeBusy())
 		x.setOwnFlag(flagRecovering, len(con.o.Sessions) > 0 && con.o.Sessions[0].IsNodeRecovering())
+		x.setOwnFlag(flagOverloaded, con.o.Lag != nil && load.record(con.o.Lag()))
 		lowChecks++
 		if flags&(flagDiskLow|flagDiskSlow) == 0 {
 			lowChecks = 0
@@ -218,6 +223,9 @@ func (peers *Peers) sendHealth(node uint64) {
 	b := []byte{msgHealth, byte(peers.mu.health[peers.node])}
 	if room, ok := peers.mu.rooms[peers.node]; ok {
 		b = appendRoom(b, room)
+		if budget, ok := peers.mu.retainedBudgets[peers.node]; ok {
+			b = binary.AppendUvarint(b, uint64(budget))
+		}
 	}
 	peers.post(node, b)
 }

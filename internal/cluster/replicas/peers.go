@@ -54,11 +54,12 @@ type Peers struct {
 		links   map[uint64]time.Time // when the link to each node was established
 		heard   map[uint64]time.Time // time of last contact with each node; zero while it is linked
 
-		distances map[uint64]NodeRoundTrip // latest measurement for each node
-		health    map[uint64]healthFlags   // of this node and of linked peers
-		rooms     map[uint64]Room          // likewise
-		stopped   map[uint64]bool          // see Controller.HasStopped
-		drained   []uint64                 // see catalog.Table.Drained
+		distances       map[uint64]NodeRoundTrip // latest measurement for each node
+		health          map[uint64]healthFlags   // of this node and of linked peers
+		rooms           map[uint64]Room          // likewise
+		retainedBudgets map[uint64]int64         // likewise
+		stopped         map[uint64]bool          // see Controller.HasStopped
+		drained         []uint64                 // see catalog.Table.Drained
 
 		moveDelayedSince time.Time // see mustDelayMove; zero if no move is waiting
 		nextMoveAt       time.Time // see moveStagger
@@ -87,6 +88,7 @@ func NewPeers(node uint64, post func(node uint64, message []byte) bool, stops fu
 	x.mu.queries, x.mu.links = map[uint64]pendingQuery{}, map[uint64]time.Time{}
 	x.mu.distances, x.mu.heard = map[uint64]NodeRoundTrip{}, map[uint64]time.Time{}
 	x.mu.health, x.mu.rooms, x.mu.stopped = map[uint64]healthFlags{}, map[uint64]Room{}, map[uint64]bool{}
+	x.mu.retainedBudgets = map[uint64]int64{}
 	x.nodes.Store(new([]catalog.Node))
 	x.roundTrip = func(uint64) time.Duration { return 0 }
 	return x
@@ -158,7 +160,7 @@ const (
 	// msgReachable lists the nodes to which the sender has a link; see reportReachable. Its body is
 	// the node numbers, as uvarints.
 	msgReachable = 12
-	msgHealth    = 13 // healthFlags u8 | optional: free uvarint | taken uvarint | short u8 (Room)
+	msgHealth    = 13 // healthFlags u8 | optional: Room (see appendRoom) | retained budget uvarint
 )
 
 // Flags of msgPropose.
@@ -217,6 +219,7 @@ func (peers *Peers) HandleMessage(node uint64, message []byte) {
 		if flags := r.Byte(); !r.Bad {
 			peers.setHealth(node, healthFlags(flags))
 			peers.handleRoom(node, &r)
+			peers.handleRetainedBudget(node, &r)
 		}
 	case msgCheckMembership:
 		if l, replica := peers.log(r.Uvarint()), r.Uvarint(); l != nil && !r.Bad {

@@ -62,27 +62,33 @@ func (l *ClusterLog) awaitsPreferredLeader() bool {
 }
 
 const (
-	// maxMoveDelay limits how long other nodes can delay each planned move of a session shard.
+	// maxMoveDelay limits how long other nodes can delay each planned move.
 	maxMoveDelay = 30 * time.Second
 	// moveStagger is how much longer each node waits than the one before it in the node list, so
 	// that they do not all start when a move has ended.
 	moveStagger = 3 * reconcileInterval
 )
 
-// mustDelayMove reports whether the log is a session shard, and a node is still busy with an
-// earlier move. Overlapping moves can create reattachments faster than the cluster completes them.
+// mustDelayMove reports whether a planned move of the log's leadership should wait. A session shard
+// waits while a node is busy with an earlier move, because overlapping moves can create
+// reattachments faster than the cluster completes them. Any log waits while a node is overloaded,
+// unless this node must give up its leaderships.
 func (l *ClusterLog) mustDelayMove() bool {
 	peers := l.peers
-	if !l.isSessionShard() {
-		return false
-	}
-	// A node reads from disk for each message and each partly loaded shard. Moves therefore also
-	// wait for a recovery, unless this node must give up its shards.
-	flags := flagMoving | flagBusy
+	var flags healthFlags
 	if l.rateLeader(peers.node) == healthyLeader {
-		flags |= flagRecovering
+		// A recovering node reads from disk for each message and each partly loaded shard.
+		flags = flagOverloaded | flagRecovering
+	}
+	if l.isSessionShard() {
+		flags |= flagMoving | flagBusy
+	} else {
+		flags &^= flagRecovering
 	}
 	busy := slices.ContainsFunc(peers.Nodes(), func(n catalog.Node) bool { return peers.hasFlag(n.Number, flags) })
+	if !busy && !l.isSessionShard() {
+		return false
+	}
 	rank := slices.IndexFunc(peers.Nodes(), func(n catalog.Node) bool { return n.Number == peers.node })
 	peers.mu.Lock()
 	defer peers.mu.Unlock()

@@ -1,13 +1,14 @@
 package replicas
 
 import (
+	"math/bits"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/cluster/replog"
 )
 
-// This file detects that this node's disk, or a link to this node, is too slow. Both detectors are
-// owned by monitorHealth. They count health checks instead of elapsed time, so even a long process
+// This file detects that this node, its disk or a link to it is too slow. The detectors are owned
+// by monitorHealth. They count health checks instead of elapsed time, so even a long process
 // pause counts as only one slow check.
 
 const (
@@ -21,6 +22,9 @@ const (
 	// stuckChecks checks, with fewer than slowChecks checks between one and the next. Otherwise the
 	// leaderships would be handed back to the node, and lost again.
 	stuckChecks = 3
+	// starvedFactor is how much of a write's time a process may have lost for each wait for a CPU
+	// that it has noticed. Short waits go unnoticed, and a write spans several checks.
+	starvedFactor = 10
 )
 
 type slowDiskDetector struct {
@@ -29,6 +33,7 @@ type slowDiskDetector struct {
 	// stuck counts the checks that found a new transfer, and sinceStuck the checks since the last
 	// of them.
 	stuck, sinceStuck int
+	starved           time.Duration // result of StarvedTime at the last check
 }
 
 // recordTransfers records the result of replog.Host.CountStuckTransfers at one check.
@@ -44,9 +49,11 @@ func (d *slowDiskDetector) recordTransfers(count uint64) {
 	}
 }
 
-// recordLatency records the write latency at one check, and reports whether the disk is slow.
-func (d *slowDiskDetector) recordLatency(latency time.Duration) bool {
-	d.streak++
+// recordLatency records the write latency and replog.Host.StarvedTime at one check, and reports
+// whether the disk is slow.
+func (d *slowDiskDetector) recordLatency(latency, starved time.Duration) bool {
+	latency -= starvedFactor * (starved - d.starved)
+	d.streak, d.starved = d.streak+1, starved
 	if latency < slowWrite {
 		d.streak = 0
 	}
@@ -55,6 +62,24 @@ func (d *slowDiskDetector) recordLatency(latency time.Duration) bool {
 		d.hold = slowHoldChecks
 	}
 	return d.hold > 0
+}
+
+const (
+	// A node is overloaded while Options.Lag has been at least overloadLag at overloadChecks of
+	// the last eight checks.
+	overloadLag    = 25 * time.Millisecond
+	overloadChecks = 3
+)
+
+// overloadDetector has a bit for each of the last checks.
+type overloadDetector uint8
+
+// record adds the lag at one check, and reports whether the node is overloaded.
+func (d *overloadDetector) record(lag time.Duration) bool {
+	if *d <<= 1; lag >= overloadLag {
+		*d |= 1
+	}
+	return bits.OnesCount8(uint8(*d)) >= overloadChecks
 }
 
 // A link is probed for delay only if it has delivered at least busyLinkBytes of Raft data since the

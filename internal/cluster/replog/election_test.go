@@ -194,6 +194,28 @@ func TestLeaderWithStuckDiskIsReplaced(t *testing.T) {
 	c.same(1)
 }
 
+// A write that is late because its process gets little CPU time is no reason to move a leadership.
+func TestStarvedLeaderKeepsItsGroup(t *testing.T) {
+	c := bootCluster(t, 1, 3, GroupSettings{})
+	c.propose(1, []byte("a"))
+	old := c.leader(1)
+	old.slow = true
+	var r result
+	if err := old.host.Group(1).Propose(Proposal{Data: []byte("b"), Proposer: &r}); err != nil {
+		t.Fatal(err)
+	}
+	for range stuckTicks {
+		old.host.noteTickAfter(5 * old.host.opt.Tick)
+		c.advance()
+		c.advance()
+	}
+	old.slow = false
+	c.settle("the outcome", func() bool { return r.done })
+	if r.o.Err != nil || old.host.CountStuckTransfers() != 0 {
+		t.Errorf("the outcome is %+v, after %d transfers", r.o, old.host.CountStuckTransfers())
+	}
+}
+
 // TestGroupsRecoverFromUndetectedRestart restarts a node with idle groups too quickly for failure
 // detection. Its replicas find or elect a leader and become idle again.
 func TestGroupsRecoverFromUndetectedRestart(t *testing.T) {

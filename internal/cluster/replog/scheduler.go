@@ -204,11 +204,13 @@ func (h *Host) tick() {
 	t := time.NewTicker(h.opt.Tick)
 	defer t.Stop()
 	for {
+		began := time.Now()
 		select {
 		case <-h.stop:
 			return
 		case <-t.C:
 		}
+		h.noteTickAfter(time.Since(began))
 		if h.advance() > 0 {
 			continue
 		}
@@ -226,6 +228,18 @@ func (h *Host) tick() {
 		t.Reset(h.opt.Tick)
 	}
 }
+
+// noteTickAfter records how long the host has waited for a tick. A tick that is a whole interval
+// late shows that the process had no CPU.
+func (h *Host) noteTickAfter(waited time.Duration) {
+	if waited >= 2*h.opt.Tick {
+		h.starved.Add(int64(waited - h.opt.Tick))
+	}
+}
+
+// StarvedTime returns about how long this process has waited for a CPU while groups had work. A
+// write that spans such a wait says nothing about the disk.
+func (h *Host) StarvedTime() time.Duration { return time.Duration(h.starved.Load()) }
 
 // Every quorumCheckTicks ticks, the host runs a round of checks in which some of the idle leaders
 // confirm that they still have a quorum. It takes quorumCheckRounds rounds to cover all leaders. A

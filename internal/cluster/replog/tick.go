@@ -47,8 +47,10 @@ func (g *Group) tick() {
 // leaderTimeouts counts the ticks that a leader has spent in each state that has a timeout.
 type leaderTimeouts struct {
 	transfer, noQuorum, joint, stuck int
-	// write is the WAL write in progress. The stuck field counts the ticks spent waiting for it.
-	write *pendingLogWrite
+	// write is the WAL write in progress. The stuck field counts the ticks spent waiting for it
+	// since Host.StarvedTime last rose to starved.
+	write   *pendingLogWrite
+	starved time.Duration
 }
 
 // checkLeaderTimeouts advances the leader's timeouts. It handles a stalled leadership transfer, a
@@ -76,8 +78,8 @@ func (g *Group) checkLeaderTimeouts() {
 	if count(&d.noQuorum, !g.quorumUp(), noQuorumTicks) {
 		g.resign() // the majority may already have elected another leader
 	}
-	if d.write == nil || d.write.done {
-		d.write, d.stuck = g.writing, 0
+	if starved := g.host.StarvedTime(); d.write == nil || d.write.done || starved != d.starved {
+		d.write, d.stuck, d.starved = g.writing, 0, starved
 	}
 	if count(&d.stuck, d.write != nil && !transfers, stuckTicks) {
 		g.transferToFasterVoter()
