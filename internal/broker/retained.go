@@ -2,6 +2,7 @@ package broker
 
 import (
 	"context"
+	"fmt"
 	"slices"
 	"time"
 
@@ -37,6 +38,26 @@ func (rm *RetainedMessages) UseRetainedStore(ctx context.Context, retainedShards
 	}
 	rm.persistRetainedExpiry()
 	r.report("retained messages restored")
+	return nil
+}
+
+// RetainedMemoryError reports that a node's memory cannot hold the retained messages.
+type RetainedMemoryError struct {
+	Messages int64 // the number that it has loaded
+	Limit    int64 // Options.MemoryLimit
+}
+
+func (e *RetainedMemoryError) Error() string {
+	return fmt.Sprintf("the retained messages do not fit in this node's memory limit of %d MiB, which the first %d have used up; "+
+		"give the node more memory, raise node.memory_limit if it is set, and restart the node", e.Limit>>20, e.Messages)
+}
+
+// CheckMemory returns a *RetainedMemoryError if the retained messages alone fill the memory.
+// Publishers are refused well before that, so only loading can cause it.
+func (rm *RetainedMessages) CheckMemory() error {
+	if limit := rm.b.o.MemoryLimit; limit > 0 && rm.b.Tenants.retainedMemory() > limit/4*3 && rm.b.o.MemoryInUse() > limit/8*7 {
+		return &RetainedMemoryError{rm.store.Len(), limit}
+	}
 	return nil
 }
 

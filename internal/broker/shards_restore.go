@@ -510,7 +510,7 @@ func (r *shardRestorer) Retained(m *message.Message, version uint64) error {
 	if err := r.b.Retained.store.Restore(m); err != nil {
 		return errTooManyRetained(err)
 	}
-	return nil
+	return r.b.Retained.CheckMemory()
 }
 
 // moveRetained moves misplaced retained messages to the shard of their topic. Messages are

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"math"
 	"slices"
 	"strings"
 	"sync"
@@ -33,6 +34,7 @@ type Tenants struct {
 	heaviest atomic.Pointer[tenant.ID]
 	// retainedBudget is the memory that all retained messages may take, in bytes.
 	retainedBudget atomic.Int64
+	peerBudget     atomic.Pointer[func() int64] // see UsePeerBudget
 
 	mu       sync.Mutex // a leaf lock
 	accounts map[tenant.ID]*tenantAccount
@@ -236,6 +238,26 @@ func (ts *Tenants) retainedMemory() int64 {
 	return memoryOf(retained.Amount{Messages: store.Len(), Bytes: store.Bytes()})
 }
 
+// RetainedBudget returns the memory that all retained messages may take on this node, in bytes. It
+// is meaningful only with Options.MemoryLimit.
+func (ts *Tenants) RetainedBudget() int64 { return ts.retainedBudget.Load() }
+
+// UsePeerBudget makes retained messages also fit the result of smallest, which is the smallest
+// RetainedBudget of the other nodes. smallest must not block.
+func (ts *Tenants) UsePeerBudget(smallest func() int64) { ts.peerBudget.Store(&smallest) }
+
+// sharedRetainedBudget returns the memory that retained messages may take on every node.
+func (ts *Tenants) sharedRetainedBudget() int64 {
+	budget := int64(math.MaxInt64 / 2 / tenant.ShareFactor)
+	if ts.b.o.MemoryLimit > 0 {
+		budget = ts.retainedBudget.Load()
+	}
+	if smallest := ts.peerBudget.Load(); smallest != nil {
+		budget = min(budget, (*smallest)())
+	}
+	return budget
+}
+
 // admitRetained returns an error if the retained store must not grow for m. The store checks its
 // own limits later. Concurrent publishers can each exceed a limit by one message.
 func (ts *Tenants) admitRetained(m *message.Message) error {
@@ -280,7 +302,7 @@ func (ts *Tenants) checkRetained(t tenant.ID, m *message.Message, used, growth r
 	exceeds := func(maxMessages, maxBytes int64) bool {
 		return growth.Messages > 0 && used.Messages > maxMessages || growth.Bytes > 0 && used.Bytes > maxBytes
 	}
-	freeMemory := ts.retainedBudget.Load() - ts.retainedMemory()
+	freeMemory := ts.sharedRetainedBudget() - ts.retainedMemory()
 	isMemoryShort, errMemory := memoryOf(growth) > freeMemory, errRetainedMemory
 	if t != "" {
 		if b.Access.isDeleting(t) {
@@ -299,7 +321,7 @@ func (ts *Tenants) checkRetained(t tenant.ID, m *message.Message, used, growth r
 	}
 	isHarmless := growth.Messages == 0 && (growth.Bytes <= 0 || m.Size() <= smallRetained)
 	isLight := memoryOf(used) < b.o.MemoryLimit/lightTenantDivisor && !ts.isHeaviest(t)
-	if b.o.MemoryLimit > 0 && isMemoryShort && !isHarmless && !isLight {
+	if isMemoryShort && !isHarmless && !isLight {
 		return errMemory
 	}
 	return nil

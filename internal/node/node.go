@@ -49,7 +49,9 @@ var Version = "dev"
 type Option func(*options)
 
 type options struct {
-	smallTurns bool // see WithSmallTurns
+	smallTurns bool          // see WithSmallTurns
+	inputCost  time.Duration // see WithInputCost
+	obstacle   error         // unless nil, the reason why the node must not load its sessions
 
 	access     broker.Access
 	forwarded  func(*broker.ClientIdentity) (broker.Rights, error)
@@ -112,6 +114,12 @@ func WithNetworkAndClock(n mesh.Network, c clock.TimeSource) Option {
 // Sessions then also read only a few messages ahead.
 func WithSmallTurns() Option {
 	return func(o *options) { o.smallTurns = true }
+}
+
+// WithInputCost is an option for simulations, in which work otherwise takes no time. It sets
+// netpoll.Options.InputCost.
+func WithInputCost(d time.Duration) Option {
+	return func(o *options) { o.inputCost = d }
 }
 
 // InMemory makes the node store its data in memory instead of node.data_dir, so all data is lost
@@ -208,7 +216,8 @@ type Node struct {
 // Start starts a node and returns once every listener accepts connections. It does not modify cfg.
 // On error, nothing is left running. ctx limits only the startup, not the lifetime of the node.
 //
-// A cluster member with damaged data waits until it can be rebuilt from its peers.
+// A cluster member with damaged data waits until it can be rebuilt from its peers. A node whose
+// memory cannot hold the retained messages waits until ctx is done, and reports that as unready.
 //
 // The node never blocks on the logger. A separate goroutine writes the log records, and records
 // that arrive too fast are counted and dropped.
@@ -220,6 +229,10 @@ func Start(ctx context.Context, cfg *config.Config, log *slog.Logger, opts ...Op
 	n, err := startNode(ctx, cfg, log, o)
 	if errors.Is(err, storage.ErrRebuildRequested) && ctx.Err() == nil {
 		o.mustRebuild = true
+		n, err = startNode(ctx, cfg, log, o)
+	}
+	if tooLarge, ok := errors.AsType[*broker.RetainedMemoryError](err); ok && ctx.Err() == nil {
+		o.obstacle = tooLarge // a new attempt releases what this one has loaded
 		return startNode(ctx, cfg, log, o)
 	}
 	return n, err
@@ -255,7 +268,7 @@ func startNode(ctx context.Context, cfg *config.Config, log *slog.Logger, o opti
 	now := clock.New(o.time)
 	po := netpoll.Options{
 		Listen: o.listen(), Loops: cfg.Node.Loops, Backend: backend(cfg), Clock: now, MaxDescriptor: vfs.ConnectionDescriptors(), Logger: log,
-		CoalesceInterval: cfg.Network.CoalesceInterval,
+		CoalesceInterval: cfg.Network.CoalesceInterval, InputCost: o.inputCost,
 	}
 	if o.smallTurns {
 		po.TurnBudget, po.JobPause, bo.BroadcastFrom, bo.ReadAhead = 1, 2*time.Millisecond, 2, 32
@@ -305,6 +318,12 @@ func (n *Node) start(ctx context.Context, cfg *config.Config, o *options) (err e
 		n.broker.Share.UseRoom(func(shard int) broker.SessionRoom { return broker.SessionRoom(n.store.Replicas.SessionRoom(shard)) })
 		err = n.openLedger()
 	}
+	if err == nil && o.obstacle != nil {
+		// The node's replicas keep running, so it still counts for their quorums.
+		n.starting.halt(o.obstacle.Error())
+		<-ctx.Done()
+		err = o.obstacle
+	}
 	var previousRoutes []byte
 	if err == nil {
 		previousRoutes, err = n.configure(ctx)
@@ -317,6 +336,7 @@ func (n *Node) start(ctx context.Context, cfg *config.Config, o *options) (err e
 	}
 	cfg = n.config
 	n.broker.Overload.WatchRaft(n.store.RaftLag)
+	n.broker.Tenants.UsePeerBudget(n.store.Replicas.SmallestRetainedBudget)
 	n.broker.SetIdentity(n.store.Member.ID().Cluster)
 	past := historyservice.Options{
 		Config: &cfg.History, Queues: n.store.Queues, Replicas: n.store.Replicas, Member: n.store.Member,
@@ -375,8 +395,12 @@ func (n *Node) announceNode(name, what string) {
 }
 
 func (n *Node) storageOptions(cfg *config.Config, o *options) *storage.Options {
+	budget := n.broker.Tenants.RetainedBudget
+	if o.obstacle != nil { // a node that holds no retained messages must not limit those of its peers
+		budget = func() int64 { return replicas.NoRetainedBudget }
+	}
 	return &storage.Options{
-		Pacer: n.pacer, MemoryLimit: n.memory,
+		Pacer: n.pacer, MemoryLimit: n.memory, RetainedBudget: budget, Lag: n.broker.Overload.LocalLag,
 		Options: membership.Options{
 			Config: cfg, Log: n.log, Clock: n.poller.Clock(), Network: o.network, Step: n.starting.setStep, Halt: n.starting.halt, AwaitDisconnected: n.awaitDisconnected,
 			HasSettings: len(n.own.Load().Settings) > 0,
@@ -388,6 +412,10 @@ func (n *Node) storageOptions(cfg *config.Config, o *options) *storage.Options {
 		Disk: o.disk, Runner: n.queueing, Drops: n.broker.Drops(), Routing: n.routing, Reading: n.starting.progress, MustRebuild: o.mustRebuild,
 	}
 }
+
+// retainedCheckInterval is how often a starting node checks that the retained messages from its
+// peers still fit in its memory.
+const retainedCheckInterval = 20 * time.Millisecond
 
 // startRouting starts routing between nodes and waits for the subscriptions of the other nodes.
 //
@@ -417,11 +445,17 @@ func (n *Node) startRouting(ctx context.Context) error {
 			case <-n.Failed():
 				cancel(n.Err())
 			case <-ctx.Done():
-			case <-time.After(time.Second):
+			case <-time.After(retainedCheckInterval):
+				if err := n.broker.Retained.CheckMemory(); err != nil {
+					cancel(err)
+				}
 			}
 		}
 	}()
-	return n.routing.Start(ctx)
+	if err := n.routing.Start(ctx); err != nil {
+		return cmp.Or(context.Cause(ctx), err)
+	}
+	return n.broker.Retained.CheckMemory()
 }
 
 // restore loads the stored sessions into the broker, and deletes stream cursors whose sessions no

@@ -42,6 +42,10 @@ type Options struct {
 	Routing *routing.PeerNodes
 	// MemoryLimit is that of the process in bytes, or 0 for none.
 	MemoryLimit int64
+	// RetainedBudget is replicas.Options.RetainedBudget. It counts only with a MemoryLimit.
+	RetainedBudget func() int64
+	// Lag is replicas.Options.Lag.
+	Lag func() time.Duration
 	// Reading is called with the progress of reading the log, in bytes. If it returns an error,
 	// Open fails.
 	Reading func(done, total int64) error
@@ -237,7 +241,10 @@ func (s *Storage) openLogs(ctx context.Context, o *Options) error {
 		return err
 	}
 	s.startRoomMeter(o.Clock.Now())
-	ro := replicas.Options{Log: o.Log, Clock: o.Clock, Disk: s.WAL, Room: func() replicas.Room { return s.measureRoom(o.Clock) }}
+	ro := replicas.Options{Log: o.Log, Clock: o.Clock, Disk: s.WAL, Lag: o.Lag, Room: func() replicas.Room { return s.measureRoom(o.Clock) }}
+	if o.MemoryLimit > 0 {
+		ro.RetainedBudget = o.RetainedBudget
+	}
 	var visit func(uint64, net.Conn)
 	if owners := s.Owners(); owners != nil {
 		ro.Sessions, visit = owners.Machines(), owners.Visit
