@@ -73,7 +73,10 @@ func (c *Connection) detachClient(w *Worker, interrupted bool) {
 	}
 	client.setOnline(w.b, false)
 	w.endSpans(client)
-	w.recordConnection(history.Disconnected, client)
+	isMoving := interrupted && c.tracking != untracked && c.end == session.ShuttingDown
+	if !isMoving {
+		w.recordConnection(history.Disconnected, client)
+	}
 	end, guarded := c.closeSession(w, client, interrupted)
 	if g := client.Consumers(); g != nil {
 		g.Detach(c.end)
@@ -101,7 +104,7 @@ func (c *Connection) detachClient(w *Worker, interrupted bool) {
 		}
 		c.Log(slog.LevelDebug, "disconnected", attrs...)
 	}
-	if moves := interrupted && c.tracking != untracked && c.end == session.ShuttingDown; !moves {
+	if !isMoving {
 		w.b.Events.announceDisconnect(w, c, client, who, number)
 	}
 	c.announceDetach(w, client, interrupted)

@@ -361,9 +361,12 @@ func (p *Plan) isStored(topic string) bool {
 	return slices.ContainsFunc(p.Queues, func(q PlannedQueue) bool { return q.stores(topic) })
 }
 
+// hasDefaults reports whether the nodes keep their default limits.
+func (p *Plan) hasDefaults() bool { return p.Keeping != nil || p.Overload != nil }
+
 // listSettings returns the settings that the plan applies to every node, as KEY=VALUE.
 func (p *Plan) listSettings() []string {
-	if p.Keeping != nil {
+	if p.hasDefaults() {
 		return nil
 	}
 	// Set history.max_bytes explicitly. Its default depends on the capacity of the disk, and some

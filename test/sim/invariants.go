@@ -78,6 +78,9 @@ const (
 	ruleWait = "wait"
 	// ruleWork: the frames between nodes and the log entries stay within a bound for each request.
 	ruleWork = "work"
+	// ruleGoodput: above its capacity, a broker goes on delivering at that capacity, and rejects
+	// nothing. The backlog ends soon after the overload.
+	ruleGoodput = "goodput"
 )
 
 // checkAnswers checks ruleAnswer. It is called answerTime after the last fault.

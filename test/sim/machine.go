@@ -92,7 +92,7 @@ func (m *Machine) loadConfig(more ...string) (*config.Config, error) {
 		"node.name="+m.Name, "node.data_dir=/data", "node.loops=1",
 		"network.backend=portable",
 	)
-	if m.plan.Keeping == nil {
+	if !m.plan.hasDefaults() {
 		// The broker delays each of the oversizedAttempts, and all of them must fit in answerTime.
 		settings = append(settings, "limits.refusal_delay=1s", "limits.max_queued_messages=100000", "storage.min_free=256MiB")
 	}
@@ -137,6 +137,9 @@ func (m *Machine) Start(ctx context.Context) error {
 	}
 	if m.plan.SmallTurns {
 		options = append(options, node.WithSmallTurns())
+	}
+	if m.plan.Overload != nil {
+		options = append(options, node.WithInputCost(m.plan.Overload.InputCost))
 	}
 	setProcess(m.processNumber())
 	n, err := node.Start(ctx, cfg, m.log, options...)
@@ -276,7 +279,7 @@ func (m *Machine) applyCapacity() {
 		m.logs.SetCapacity(lowCapacity)
 	case len(m.plan.Fills) > 0, m.plan.Keeping != nil && m.plan.Keeping.hasSmallDisk():
 		m.logs.SetCapacity(smallCapacity)
-	case m.plan.Keeping != nil:
+	case m.plan.hasDefaults():
 		m.logs.SetCapacity(roomyCapacity)
 	default:
 		m.logs.SetCapacity(unlimitedCapacity)

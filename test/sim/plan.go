@@ -24,6 +24,8 @@ type Plan struct {
 	Liveness *Liveness
 	// Keeping, if it is not nil, replaces the clients and faults, and runs with default settings.
 	Keeping *Keeping
+	// Overload, if it is not nil, replaces the clients and faults, and makes work take time.
+	Overload *Overload
 
 	History     bool // enables message history
 	HistoryRate int  // history.max_rate in bytes per second; 0 means the default
@@ -95,6 +97,9 @@ func Make(seed uint64) *Plan {
 	}
 	if seed >= firstSequenceSeed {
 		return generateSequence(seed)
+	}
+	if seed >= firstOverloadSeed {
+		return planOverload(seed)
 	}
 	if seed >= firstKeptSeed {
 		return planKeeping(seed)
@@ -187,6 +192,7 @@ const (
 	firstSpaceSeed           = 110_000_000
 	firstLivenessSeed        = 120_000_000
 	firstKeptSeed            = 130_000_000
+	firstOverloadSeed        = 140_000_000
 	firstSequenceSeed        = 200_000_000
 	firstFileSeed            = 300_000_000
 )
@@ -310,6 +316,9 @@ func (p *Plan) String() string {
 	}
 	if p.Keeping != nil {
 		fmt.Fprintf(&b, "            %s\n", formatFields(*p.Keeping))
+	}
+	if p.Overload != nil {
+		fmt.Fprintf(&b, "            %s\n", formatFields(*p.Overload))
 	}
 	if p.Sequence != nil {
 		b.WriteString(p.Sequence.String())

@@ -152,7 +152,7 @@ func TestReplay(t *testing.T) {
 		t.Skip("`make replay` runs it")
 	}
 	p := Make(*replaySeed)
-	p.SmallTurns = (p.Seed+*schedule)%2 == 1 && p.Liveness == nil // they add waits
+	p.SmallTurns = (p.Seed+*schedule)%2 == 1 && p.Liveness == nil && p.Overload == nil // they add waits
 	var trace bytes.Buffer
 	s := runWithLog(t, p, &trace)
 	for _, line := range s.lines {

@@ -60,6 +60,9 @@ const (
 	// muxRetryConnect precedes the end of a stream whose CONNECT should go to the session's next
 	// owner. The body holds the stream's number.
 	muxRetryConnect = 13
+	// muxClientStays precedes the end of a stream whose socket stays open for the session's next
+	// owner. The body holds the stream's number. A node of feature level 0 ignores it.
+	muxClientStays = 14
 )
 
 // muxTo returns the loop's mux to a node, and starts dialing if there is none.

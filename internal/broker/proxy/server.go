@@ -34,6 +34,8 @@ type SessionHost interface {
 	DiscardWill(client netpoll.Handler)
 	// Closing reports why the node with the socket has closed it. The stream ends next.
 	Closing(client netpoll.Handler, cause session.DisconnectCause, hasWillGrace bool)
+	// Moving reports that the client stays connected, and goes to another owner of its session.
+	Moving(t *netpoll.Turn, client netpoll.Handler)
 	// PublisherStopped is the reply to StopPublisher.
 	PublisherStopped(t *netpoll.Turn, client netpoll.Handler)
 	// SetTopicAlias maps one of the client's topic aliases.
@@ -196,6 +198,10 @@ func (s *muxServer) HandleControl(t *netpoll.Turn, control []byte) {
 			s.sessions.Closing(unwrap(h), session.DisconnectCause(rest[0]), rest[1] != 0)
 		default:
 			s.sessions.SetTopicAlias(unwrap(h), binary.LittleEndian.Uint16(rest), rest[2:])
+		}
+	case kind == muxClientStays && len(control) >= muxHeaderSize:
+		if h := s.mux.Stream(binary.LittleEndian.Uint32(body)); h != nil {
+			s.sessions.Moving(t, unwrap(h))
 		}
 	case kind == muxDiscardWill && len(control) >= muxHeaderSize:
 		if h := s.mux.Stream(binary.LittleEndian.Uint32(body)); h != nil {

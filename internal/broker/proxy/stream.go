@@ -299,6 +299,7 @@ const ownerHasNoSession = 1
 // owner if this one fails first. The next owner treats the repeated CONNECT as a reconnect.
 func (u *upstream) Data(t *netpoll.Turn, b []byte) (used int, err error) {
 	if u.group.abandoned {
+		u.leaveOwner(t)
 		return len(b), io.EOF
 	}
 	if a := u.forwarded; a != nil && (!a.Connect.IsPending() || u.forwarder.host.IsStopping()) {

@@ -74,7 +74,7 @@ func (g *streamGroup) remove(u *upstream) {
 func (u *upstream) noteActivity(t *netpoll.Turn) {
 	g := u.group
 	if g.abandoned {
-		u.upstream.Abort()
+		u.leaveOwner(t)
 		return
 	}
 	if u.isRecent || u.tracker == nil {
@@ -89,6 +89,15 @@ func (u *upstream) noteActivity(t *netpoll.Turn) {
 	}
 	u.isRecent = true
 	g.recent = append(g.recent, u)
+}
+
+// leaveOwner aborts a stream of an abandoned group. An owner that was only paused would otherwise
+// take the end of the stream for a lost client, and publish its will.
+func (u *upstream) leaveOwner(t *netpoll.Turn) {
+	if u.attached && u.group.moved && u.socket != nil && !u.draining && !u.closed {
+		u.upstream.Mux().SendControl(t, (*downstream)(u).beginControl(muxClientStays))
+	}
+	u.upstream.Abort()
 }
 
 // isBusy reports whether anyone would wait for the stream's reattachment or close.
@@ -124,7 +133,7 @@ func (g *streamGroup) abandon(t *netpoll.Turn) {
 	}
 	for _, u := range g.recent {
 		if u.isBusy(t) {
-			u.upstream.Abort()
+			u.leaveOwner(t)
 		}
 	}
 	g.recent = nil
@@ -138,14 +147,14 @@ func (g *streamGroup) scheduleAborts() {
 	}
 }
 
-func (g *streamGroup) abortSome(*netpoll.Turn) {
+func (g *streamGroup) abortSome(t *netpoll.Turn) {
 	keep := len(g.attached) - abortBatch
 	for token, u := range g.attached {
 		if len(g.attached) == keep {
 			break
 		}
 		delete(g.attached, token)
-		u.upstream.Abort()
+		u.leaveOwner(t)
 	}
 	g.scheduleAborts()
 }
