@@ -36,7 +36,7 @@ type portableConn struct {
 
 	held bool // owned by the loop; the last read is on hold until Resume
 
-	// loopLateAt is when a drainedTask has waited longer than its write took, in Unix nanoseconds.
+	// loopLateAt is the awake time at which a drainedTask has waited longer than its write took.
 	loopLateAt atomic.Int64
 }
 
@@ -185,10 +185,15 @@ func (p *portableConn) write(bufs [][]byte) {
 		c.loop.enqueueConn(c)
 	}
 	if !p.multiplexes.Load() {
-		now := time.Now()
-		p.loopLateAt.Store(now.Add(now.Sub(began) + minLoopDelay).UnixNano())
+		p.loopLateAt.Store(p.awake() + (time.Since(began) + minLoopDelay).Milliseconds())
 		c.loop.Post((*drainedTask)(p))
 	}
+}
+
+// awake returns the current awake time. It may be called from any goroutine.
+func (p *portableConn) awake() int64 {
+	_, awake := p.c.loop.poller.options.Clock.At(time.Now())
+	return awake
 }
 
 // drainedTask is a task that passes on waiting output, or else calls Handler.Drained if the backlog
@@ -201,7 +206,7 @@ const minLoopDelay = 2 * time.Millisecond
 func (d *drainedTask) RunTask(t *Turn) {
 	// If the loop is slower than the socket, one quantum in each turn would limit the deliveries.
 	size := outputQuantum
-	if time.Now().UnixNano() > d.loopLateAt.Load() {
+	if (*portableConn)(d).awake() > d.loopLateAt.Load() {
 		size *= maxRefills
 	}
 	if c := d.c; !c.refillWith(t, size) && c.handler != nil && c.flags.Load()&flagsNoSend == 0 && c.backlogBytes.Load() == 0 {
