@@ -144,7 +144,8 @@ func (u *userOptions) upload(b *users.Batch) error {
 	// The goroutine exits when body is closed.
 	go func() { w.CloseWithError(cmp.Or(b.WriteCSV(w), context.Cause(ctx))) }()
 	query := url.Values{"mode": {string(b.Mode)}}
-	if b.OldPassword != "" && b.OldPassword != users.KeepConnections { // a node of feature level 0 refuses the parameter
+	// A node of feature level 0 refuses the parameter.
+	if b.OldPassword != "" && b.OldPassword != users.KeepConnections {
 		query.Set("old_password", string(b.OldPassword))
 	}
 	response, err := u.node.request(context.WithoutCancel(ctx), http.MethodPost, "/api/v1/user-import?"+query.Encode(), body)

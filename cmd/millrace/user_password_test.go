@@ -44,7 +44,7 @@ func TestPasswordChangesAndConnectedClients(t *testing.T) {
 
 	device := login("device", "second", 0)
 	expect("stay open with the old password: 1", "third\n", "user passwd --stdin anna --keep-connections")
-	expect("stay open with the old password: 1; pass --revoke-old", "username,password\nanna,third\n", "user import - --mode update")
+	expect("stay open with the old password: 1; close them with", "username,password\nanna,third\n", "user import - --mode update")
 	expectServed(device)
 	login("late", "second", badPassword)
 

@@ -25,7 +25,7 @@ func checkOwnUpgrade(own *configuration.Own, checksAudience bool) (err error) {
 	if level, err := datadir.ReadLevel(vfs.OS{}, cfg.Node.DataDir); err != nil || level >= feature.Keep {
 		return nil // opening the directory reports any error
 	}
-	if cfg.Cluster.Address != "" { // the cluster's settings may differ; see Node.checkClusterUpgrade
+	if cfg.Cluster.Address != "" { // see Node.checkClusterUpgrade for the cluster settings
 		return cfg.CheckGroupsSeparator()
 	}
 	if checksAudience {

@@ -25,6 +25,9 @@ func TestUpgradeAsksBeforeItRefusesClients(t *testing.T) {
 		{settings: jwt + "access.jwt.audience=mqtt access.jwt.groups_claim=none"},
 	} {
 		dir := t.TempDir()
+		if err := start(t, dir, func(*config.Config) {}).Stop(t.Context()); err != nil {
+			t.Fatal(err)
+		}
 		for name, text := range map[string]string{
 			datadir.FormatFile: oldFormat, datadir.Users: fmt.Sprintf("anna:%s:%s\n", users.HashSecret([]byte("anna")), c.groups),
 		} {

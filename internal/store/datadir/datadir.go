@@ -278,9 +278,13 @@ func (d *Dir) checkFormat() (isCurrent bool, err error) {
 }
 
 // ReadLevel returns the feature level that the FORMAT file of a directory records. It does not lock
-// the directory.
+// the directory, and returns vfs.ErrNotExist if that has no data.
 func ReadLevel(fs vfs.FS, dir string) (feature.Level, error) {
-	_, level, err := (&Dir{fs: fs, path: dir}).readFormat()
+	d := &Dir{fs: fs, path: dir}
+	if !d.hasData() {
+		return 0, vfs.ErrNotExist
+	}
+	_, level, err := d.readFormat()
 	return level, err
 }
 
