@@ -292,3 +292,6 @@ func TestWorkPerTurnIsBounded(t *testing.T) {
 		})
 	}
 }
+
+// IsThrottling implements WorkerQueues.
+func (*turnMeter) IsThrottling() bool { return false }

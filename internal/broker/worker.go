@@ -88,7 +88,7 @@ type Worker struct {
 
 	reattaching    map[*Connection]struct{}     // connections that wait for their next owner
 	parked         map[uint64]*parkedConnection // by token
-	reattachedAt   int64                        // awake time of the last successful reattachment, or 0
+	reattachedAt   int64                        // awake time of the last reattachment, or 0
 	reattachQueues [sessionstore.Shards]*reattachQueue
 	publishers     []*connectionTracker // see watchPublisher
 	flushes        []pendingFlush

@@ -396,7 +396,7 @@ func (n *Node) announceNode(name, what string) {
 
 func (n *Node) storageOptions(cfg *config.Config, o *options) *storage.Options {
 	budget := n.broker.Tenants.RetainedBudget
-	if o.obstacle != nil { // a node that holds no retained messages must not limit those of its peers
+	if o.obstacle != nil { // a node that holds none must not limit its peers
 		budget = func() int64 { return replicas.NoRetainedBudget }
 	}
 	return &storage.Options{

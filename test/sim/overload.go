@@ -73,8 +73,9 @@ type overloadRun struct {
 	next    int // the device that publishes next
 
 	sent, acknowledged, delivered atomic.Int64 // messages of the devices
-	workTime                      atomic.Int64 // the time.Duration that a worker needs for a message
-	isOver                        atomic.Bool
+
+	workTime atomic.Int64 // the time.Duration that a worker needs for a message
+	isOver   atomic.Bool
 }
 
 // runOverload runs the scene of the plan.

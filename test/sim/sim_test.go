@@ -152,7 +152,8 @@ func TestReplay(t *testing.T) {
 		t.Skip("`make replay` runs it")
 	}
 	p := Make(*replaySeed)
-	p.SmallTurns = (p.Seed+*schedule)%2 == 1 && p.Liveness == nil && p.Overload == nil // they add waits
+	// Small turns add waits.
+	p.SmallTurns = (p.Seed+*schedule)%2 == 1 && p.Liveness == nil && p.Overload == nil
 	var trace bytes.Buffer
 	s := runWithLog(t, p, &trace)
 	for _, line := range s.lines {
