@@ -73,7 +73,7 @@ func TestWaitingLineIsFair(t *testing.T) {
 		t.Errorf("a consumer gets %d of %d visits", visits, end)
 	}
 	l.others.push(quiet, visitIntake, 1000, end)
-	if l.others.pop(end).c != quiet && l.others.pop(end).c != quiet {
+	if first, second := l.others.pop(end), l.others.pop(end); first.c != quiet && second.c != quiet {
 		t.Error("a large message of a quiet publisher waits for the others")
 	}
 }
