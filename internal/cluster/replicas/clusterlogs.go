@@ -155,7 +155,7 @@ func (l *ClusterLog) openReplica() error {
 	c.BorrowsData, c.HasFlowControl = isPartition, isPartition
 	if m, ok := l.machine.(sessionMachine); ok {
 		c.Machine = leaderAwareDurableMachine{m, l}
-		c.PacedEarly = true
+		c.PacedEarly, c.IsCostlyToMove = true, true
 	}
 	if founders := at.InitialNodes(); mine.ID <= uint64(len(founders)) {
 		for i, node := range founders {

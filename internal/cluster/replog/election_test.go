@@ -152,6 +152,47 @@ func TestLeaderWithoutQuorumStepsDown(t *testing.T) {
 	c.same(1)
 }
 
+// TestCostlyLeaderOutlastsAPauseOfItsFollowers checks that the leader keeps its term and its
+// proposal through a short pause, and steps down in a long one.
+func TestCostlyLeaderOutlastsAPauseOfItsFollowers(t *testing.T) {
+	c := bootCluster(t, 1, 3, GroupSettings{})
+	c.idle()
+	l := c.leader(1)
+	g := l.host.Group(1)
+	g.isCostlyToMove = true
+	forFollowers := func(report func(node uint64)) {
+		for _, id := range c.ids() {
+			if id != l.id {
+				report(id)
+			}
+		}
+	}
+	pause := func(ticks int) {
+		c.isolate(l)
+		forFollowers(l.host.NodeDown)
+		for range ticks {
+			c.turn()
+			l.host.Advance()
+		}
+		c.turn()
+	}
+	before := g.Leadership()
+	var r result
+	if err := g.Propose(Proposal{Data: []byte("a"), Proposer: &r}); err != nil {
+		t.Fatal(err)
+	}
+	pause(patientTicks - quick)
+	clear(c.cut)
+	forFollowers(l.host.NodeUp)
+	c.settle("the outcome", func() bool { return r.done })
+	if now := g.Leadership(); r.o.Err != nil || now != before {
+		t.Fatalf("the outcome is %v, and %+v has become %+v", r.o.Err, before, now)
+	}
+	if pause(patientTicks + quick); g.Leadership().Mine {
+		t.Error("it still says that it leads")
+	}
+}
+
 // TestIdleLeaderStepsDownInUndetectedPartition partitions an idle leader without calling NodeDown.
 func TestIdleLeaderStepsDownInUndetectedPartition(t *testing.T) {
 	c := bootCluster(t, 1, 3, GroupSettings{})

@@ -26,6 +26,7 @@ type Group struct {
 	paceFrom       int64 // the group is paced once the host has this many busy groups
 	borrows        bool
 	hasFlowControl bool
+	isCostlyToMove bool
 	ended          chan struct{} // closed when the group has stopped
 
 	// These fields control how the replica uses the disk reserve, the space that is set aside for
@@ -129,7 +130,7 @@ func newGroup(h *Host, cfg GroupConfig) (*Group, error) {
 		host: h, id: cfg.ID, replica: cfg.Replica, machine: cfg.Machine, store: store,
 		ended: make(chan struct{}), appliedIndex: env.applied,
 		maxCommand: h.MaxCommand(), paceFrom: h.choosePaceFrom(cfg.Unpaced, cfg.PacedEarly), borrows: cfg.BorrowsData, reserveShare: cfg.ReserveShare,
-		hasFlowControl: cfg.HasFlowControl,
+		hasFlowControl: cfg.HasFlowControl, isCostlyToMove: cfg.IsCostlyToMove,
 	}
 	store.g = g
 	g.settings.Store(&cfg.Settings)

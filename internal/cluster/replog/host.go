@@ -180,6 +180,9 @@ type GroupConfig struct {
 	// HasFlowControl declares that the proposers limit what they have in flight. Proposals beyond
 	// Options.MaxUncommitted then wait in order, instead of failing with ErrBusy.
 	HasFlowControl bool
+	// IsCostlyToMove makes a leader wait patientTicks for a quorum that is down, instead of stepping
+	// down at once. It suits a group whose leader would have to unload and load much state.
+	IsCostlyToMove bool
 	// ReserveShare returns how much of the reserved disk space the replica may use to store entries
 	// received from its leader. catchingUp is true if entries after the received ones are already
 	// committed. A worker calls the function while disk space is low, and the function must not

@@ -21,6 +21,9 @@ const (
 	// noQuorumTicks is the number of ticks that a leader waits before stepping down when a majority
 	// of the voters are on dead nodes.
 	noQuorumTicks = 2
+	// patientTicks replaces noQuorumTicks under GroupConfig.IsCostlyToMove. It outlasts a short
+	// pause of the other nodes, and ends before clients give up on their messages.
+	patientTicks = 150
 	// leaveTicks is the interval between attempts to leave a joint configuration.
 	leaveTicks = 3
 	// stuckTicks is the number of ticks that a leader waits for a write to its own disk. After
@@ -31,7 +34,8 @@ const (
 
 // tick advances the group's timers by one tick.
 func (g *Group) tick() {
-	flows := g.tickRaft()
+	// Raft's own quorum check would end the wait for a quorum early.
+	flows := !(g.isCostlyToMove && g.leads() && !g.quorumUp()) && g.tickRaft()
 	g.tickReads()
 	if !g.leads() {
 		g.tickLeaderless()
@@ -75,7 +79,11 @@ func (g *Group) checkLeaderTimeouts() {
 	if count(&d.transfer, transfers, transferLimit) {
 		g.raft.TransferLeader(g.replica) // a transfer to itself aborts the pending transfer
 	}
-	if count(&d.noQuorum, !g.quorumUp(), noQuorumTicks) {
+	quorumLimit := noQuorumTicks
+	if g.isCostlyToMove {
+		quorumLimit = patientTicks
+	}
+	if count(&d.noQuorum, !g.quorumUp(), quorumLimit) {
 		g.resign() // the majority may already have elected another leader
 	}
 	if starved := g.host.StarvedTime(); d.write == nil || d.write.done || starved != d.starved {
