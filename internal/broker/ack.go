@@ -75,6 +75,7 @@ func (c *Connection) pumpAfterAcks(w *Worker) {
 		w.settled = false
 		if c.state == connLive {
 			c.pump(w)
+			c.sampleFlow(w)
 		}
 	}
 }

@@ -46,6 +46,7 @@ const (
 	deadlinesSuspended                        // see suspendedDeadlines
 	takenOver                                 // the connection was replaced on another node
 	sentQoS2                                  // see awaitsEarlierPublishes
+	usesSessionWindow                         // see sessionWindow
 	// The dead flag means that the client was removed from the registry. Code that sees this flag
 	// must look up the client identifier again.
 	dead
@@ -62,9 +63,9 @@ func (c *Client) setFlag(t clientFlag, holds bool) {
 	}
 }
 
-// Client.state holds 10 bits of flags, 12 bits of loop index and 42 bits of broadcast number.
+// Client.state holds 11 bits of flags, 11 bits of loop index and 42 bits of broadcast number.
 const (
-	loopShift, broadcastShift = 10, 22
+	loopShift, broadcastShift = 11, 22
 	loopMask                  = 1<<broadcastShift - 1<<loopShift
 )
 

@@ -8,8 +8,8 @@ import (
 )
 
 // A PUBLISH is new work, and all other input finishes old work. A loop therefore accepts only so
-// many messages in a turn, and only as many for a queue as its window allows. Any other PUBLISH
-// stays unread, and its connection waits in a WaitingLine. See docs/design/overload.md.
+// many messages in a turn, and only as many for a destination as its window allows. Any other
+// PUBLISH stays unread, and its connection waits in a WaitingLine. See docs/design/overload.md.
 
 // The cost of a message is about the time that it takes, in units of 10 ns.
 const (
@@ -34,6 +34,9 @@ type intake struct {
 	line  WaitingLine    // waits for the next turn, and is never closed
 	ready []*WaitingLine // open lines with publishers, in the order of their next visits
 	isJob bool           // the job is running
+
+	sessions sessionWindow
+	flows    sessionFlows
 
 	// visited is the connection that is being served from visitedLine, until spent reaches
 	// visitEnd.
@@ -60,6 +63,9 @@ func (c *Connection) awaitIntake(w *Worker, p *mqtt.Publish) error {
 	in, line := &w.intake, (*WaitingLine)(nil)
 	if w.queues != nil && w.queues.IsThrottling() {
 		line = c.findQueueLine(w, p)
+	}
+	if p.QoS > 0 && c.client.hasFlag(usesSessionWindow) {
+		line = ChooseLine(line, &in.sessions.Line)
 	}
 	isVisited := in.visited == c
 	switch {

@@ -18,6 +18,9 @@ type Overload struct {
 	loops   []loopProbe // by index
 	raftLag atomic.Pointer[func() time.Duration]
 	waits   []loopWaits // by index
+	// sessionsBehindAt is when a node last was behind with a session, and announcedAt when this
+	// node was. Both are node times.
+	sessionsBehindAt, announcedAt atomic.Int64
 }
 
 const (

@@ -46,6 +46,8 @@ type Peers interface {
 	HasOwner(shard int) bool
 	// Lag returns the highest lag of a peer or its stream, like Overload.LocalLag.
 	Lag() time.Duration
+	// ReportSessionsBehind has the peers call Overload.NoteSessionsBehind.
+	ReportSessionsBehind()
 	// Opened completes the opening of a shard. It delivers the messages that were held while the
 	// shard had no owner, calls Shards.SetServing, and announces to the peers that this node owns
 	// the shard in the given Raft term. It blocks until those steps are complete or ctx is done.

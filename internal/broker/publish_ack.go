@@ -280,6 +280,9 @@ type pendingAck struct {
 	// sequence, if not nil, is marked as broken as soon as it is clear that the message has an
 	// unknown outcome. The publisher's later messages are then not written to any session shard.
 	sequence *PublishSequence
+	// room is the part of the loop's sessionWindow that the message has used since takenAt.
+	room    int
+	takenAt int64
 
 	left atomic.Int32 // outstanding writes, plus one until the message has been routed
 	err  atomic.Pointer[error]
@@ -329,6 +332,7 @@ func (a *pendingAck) RunTask(t *netpoll.Turn) {
 }
 
 func (a *pendingAck) send(w *Worker) {
+	w.intake.sessions.release(w, a)
 	r := PublishResult{Answer: a.answer}
 	if err := a.reason(); err != nil { // the message has been routed, so it cannot be rejected
 		r = RefusedWith(err)
@@ -377,8 +381,16 @@ func (w *Worker) NotePublisher(to AckTarget) {
 // pendingAck have finished, and returns true. If that pendingAck is nil, there is nothing to wait
 // for, so ackWhenSaved does nothing and returns false.
 func (c *Connection) ackWhenSaved(p *Publication, a *pendingAck, to AckTarget, answer session.PublishAck) bool {
+	if waits := a != nil; to.ticket != 0 && waits != c.client.hasFlag(usesSessionWindow) {
+		c.client.mu.Lock()
+		c.client.setFlag(usesSessionWindow, waits)
+		c.client.mu.Unlock()
+	}
 	if a == nil {
 		return false
+	}
+	if to.ticket != 0 && !p.w.Outside() {
+		p.w.intake.sessions.take(p.w, a, p.m.Size())
 	}
 	a.to = to
 	if !p.inOutbox { // for an outbox message, the answer is set when it is routed

@@ -122,6 +122,7 @@ func (*downPeers) SetGroupBusy(string, bool)              {}
 func (*downPeers) Subscribed(int, string, int)            {}
 func (*downPeers) Opening([]int)                          {}
 func (*downPeers) Leaving(int)                            {}
+func (*downPeers) ReportSessionsBehind()                  {}
 func (p *downPeers) Closing(uint64)                       { p.ends.Add(1) }
 func (p *downPeers) Closed(uint64)                        { p.ends.Done() }
 func (*downPeers) Disconnected(string, uint64)            {}

@@ -22,6 +22,18 @@ func (l *WaitingLine) Len() int { return len(l.consumers.waiters) + len(l.others
 // IsClosed reports whether the line's resource is exhausted.
 func (l *WaitingLine) IsClosed() bool { return l.isClosed }
 
+// IsInUse reports whether a new publisher must join the line.
+func (l *WaitingLine) IsInUse() bool { return l.isClosed || l.Len() > 0 }
+
+// ChooseLine returns the line in which a publisher waits that needs two resources, or nil. The
+// first line is nil or in use.
+func ChooseLine(first, second *WaitingLine) *WaitingLine {
+	if first == nil && second.IsInUse() || second.isClosed && !first.isClosed {
+		return second
+	}
+	return first
+}
+
 // pop removes the next publisher. The line must not be empty.
 func (l *WaitingLine) pop(now int64) waiter {
 	l.turns++

@@ -114,7 +114,7 @@ const noLoop = -1
 
 func (b *Broker) newWorker(index int) *Worker {
 	w := &Worker{b: b, index: index}
-	w.intake.w = w
+	w.intake.w, w.intake.sessions.PublishWindow = w, NewPublishWindow()
 	if b.queues != nil {
 		w.queues = b.queues.Worker(w)
 	}

@@ -78,3 +78,33 @@ func TestLeasesRestWhileTheWorkerWaits(t *testing.T) {
 		t.Errorf("the job was delivered %d times", n)
 	}
 }
+
+// Without a limit, the messages of a fleet would wait in links and logs, ahead of a quiet device's.
+func TestFloodForSessionsWaitsInLine(t *testing.T) {
+	const devices, size = 100, 48 << 10
+	r := newShareRig(t, func(c *config.Config) { c.Node.Loops = 1 })
+	r.abandon("reader", "pictures")
+	var fleet []*wire.Conn
+	for i := range devices {
+		c := join(t, r.node, fmt.Sprint("device", i), false)
+		c.Publish(wire.Publish{Topic: "pictures", Payload: "first", QoS: 1})
+		fleet = append(fleet, c)
+	}
+	waits := func() uint64 { return r.node.broker.Overload.PublisherWaits().Count }
+	before, received := waits(), r.node.broker.Count(broker.PublishReceived1)
+	resume := r.stallDisk()
+	for _, c := range fleet {
+		c.Write(wire.Publish{Topic: "pictures", Payload: strings.Repeat("x", size), QoS: 1, ID: 2}.Bytes(wire.V5))
+	}
+	// A destination that stores nothing must not keep the window shut.
+	r.waitUntil("all messages are read", func() bool { return r.node.broker.Count(broker.PublishReceived1) == received+devices })
+	if w := r.node.broker.Overload.PublisherWaits(); w.Time < devices/4*100*time.Millisecond {
+		t.Errorf("%d publishers have waited for %v in all", waits()-before, w.Time)
+	}
+	resume()
+	for i, c := range fleet {
+		if code := c.Expect(wire.PUBACK).Code; code != 0 {
+			t.Fatalf("device %d gets %#x", i, code)
+		}
+	}
+}

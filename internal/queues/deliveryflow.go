@@ -12,9 +12,12 @@ import (
 // accept fewer messages for it. See docs/design/overload.md.
 
 const (
-	flowSampleMillis = 25
-	// behindMillis is how long a queue counts as behind after a sample has found that.
-	behindMillis = 2 * flowSampleMillis
+	// FlowSampleMillis is the time between two samples of a FlowJudge.
+	FlowSampleMillis = 25
+	// BehindMillis is how long the broker counts as behind after a sample has found that.
+	BehindMillis = 2 * FlowSampleMillis
+	// MinJudgedBacklog is the number of undelivered messages from which a FlowJudge is needed.
+	MinJudgedBacklog = toleratedBacklog / 2
 	// toleratedBacklog is the number of undelivered messages that never slows a publisher.
 	toleratedBacklog = 1000
 	// minLag is the lowest lag that shows a saturated broker.
@@ -27,8 +30,8 @@ const (
 	drainDivisor = 8
 )
 
-// groupFlow follows the deliveries of one consumer group. It does no I/O.
-type groupFlow struct {
+// A FlowJudge follows the deliveries of one consumer group or session. It does no I/O.
+type FlowJudge struct {
 	leases uint64 // the last partition.GroupFlow.Leases
 	// recentLeases and recentSeconds are decaying sums of the leases that have begun, and of the
 	// time that leases have lasted. Their ratio is the time that a delivery takes.
@@ -37,8 +40,13 @@ type groupFlow struct {
 	ceiling                     uint64  // the backlog above which the group is behind
 }
 
-// update adds a sample, and reports whether the broker is behind with the group's deliveries.
-func (f *groupFlow) update(now partition.GroupFlow, elapsed, lag time.Duration) (isBehind bool) {
+// NewFlowJudge returns a judge that begins with the given sample.
+func NewFlowJudge(now partition.GroupFlow) FlowJudge {
+	return FlowJudge{leases: now.Leases, ceiling: now.Undelivered}
+}
+
+// Update adds a sample, and reports whether the broker is behind with the deliveries.
+func (f *FlowJudge) Update(now partition.GroupFlow, elapsed, lag time.Duration) (isBehind bool) {
 	begun := now.Leases - min(f.leases, now.Leases)
 	f.leases = now.Leases
 	f.recentLeases = f.recentLeases*flowDecay + float64(begun)
@@ -55,7 +63,7 @@ func (f *groupFlow) update(now partition.GroupFlow, elapsed, lag time.Duration) 
 
 // deliveryFlow is the part of a Partition that watches its groups. Partition.mu guards it.
 type deliveryFlow struct {
-	groups    map[uint64]groupFlow // by ID; only those with a backlog
+	groups    map[uint64]FlowJudge // by ID; only those with a backlog
 	sampledAt int64                // node time
 }
 
@@ -63,7 +71,7 @@ type deliveryFlow struct {
 // must hold p.mu, and p must have a dispatcher.
 func (p *Partition) sampleFlow(now int64) {
 	f := &p.mu.flow
-	if now < f.sampledAt+flowSampleMillis {
+	if now < f.sampledAt+FlowSampleMillis {
 		return
 	}
 	elapsed, previous := time.Duration(now-f.sampledAt)*time.Millisecond, f.groups
@@ -71,17 +79,17 @@ func (p *Partition) sampleFlow(now int64) {
 	*f = deliveryFlow{sampledAt: now}
 	isBehind := false
 	for g := range p.mu.dispatcher.Flows() {
-		if g.Undelivered <= toleratedBacklog/2 {
+		if g.Undelivered < MinJudgedBacklog {
 			continue
 		}
 		if f.groups == nil {
-			f.groups, lag = map[uint64]groupFlow{}, p.set.o.Runner.Lag()
+			f.groups, lag = map[uint64]FlowJudge{}, p.set.o.Runner.Lag()
 		}
 		flow, isKnown := previous[g.ID]
 		if !isKnown {
-			flow = groupFlow{leases: g.Leases, ceiling: g.Undelivered}
+			flow = NewFlowJudge(g)
 		}
-		isBehind = flow.update(g, elapsed, lag) || isBehind
+		isBehind = flow.Update(g, elapsed, lag) || isBehind
 		f.groups[g.ID] = flow
 	}
 	if isBehind {
@@ -102,7 +110,7 @@ func (p *Partition) announceBehind(now int64) {
 }
 
 // IsBehind reports whether the queue's backlog grows because the broker is the bottleneck.
-func (q *Queue) IsBehind(now int64) bool { return now < q.behindAt.Load()+behindMillis }
+func (q *Queue) IsBehind(now int64) bool { return now < q.behindAt.Load()+BehindMillis }
 
 // BehindAt returns the last node time at which the queue was found to be behind, or 0.
 func (q *Queue) BehindAt() int64 { return q.behindAt.Load() }

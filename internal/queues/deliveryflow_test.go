@@ -8,7 +8,7 @@ import (
 )
 
 func TestOnlyTheBrokersOwnDelaySlowsPublishers(t *testing.T) {
-	const elapsed = flowSampleMillis * time.Millisecond
+	const elapsed = FlowSampleMillis * time.Millisecond
 	for name, c := range map[string]struct {
 		leased, delivered, growth int // the last two in each sample
 		lag                       time.Duration
@@ -23,10 +23,10 @@ func TestOnlyTheBrokersOwnDelaySlowsPublishers(t *testing.T) {
 		"an old backlog that shrinks":          {4000, 2000, -500, 100 * time.Millisecond, false},
 	} {
 		now := partition.GroupFlow{Undelivered: 100_000, Leased: c.leased}
-		flow, isBehind := groupFlow{ceiling: now.Undelivered}, false
+		flow, isBehind := NewFlowJudge(now), false
 		for range 20 {
 			now.Undelivered, now.Leases = uint64(int(now.Undelivered)+c.growth), now.Leases+uint64(c.delivered)
-			isBehind = flow.update(now, elapsed, c.lag)
+			isBehind = flow.Update(now, elapsed, c.lag)
 		}
 		if isBehind != c.want {
 			t.Errorf("%s: got %t", name, isBehind)

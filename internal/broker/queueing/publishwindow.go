@@ -3,103 +3,20 @@ package queueing
 import (
 	"bytes"
 	"maps"
-	"math"
 
 	"github.com/millrace-mq/millrace/internal/broker"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/queues"
 )
 
-// Each event loop has a window for each queue, which limits the messages that it has accepted and
-// that are not stored yet. Like a congestion window of TCP, it grows while it is the limit, and
-// shrinks if messages wait on their way or the queue's leader cannot deliver them. See
-// docs/design/overload.md.
+// Each event loop has a window for each queue. See docs/design/overload.md.
 
-// The sizes count the bytes of the messages, and messageOverhead for each.
-const (
-	messageOverhead = 256
-	// restingWindow is the size of a new window, and the smallest that delay alone causes.
-	restingWindow = 256 << 10
-	// minWindow keeps publishers moving however far the deliveries are behind.
-	minWindow = 8 << 10
-)
-
-// These times are in milliseconds.
-const (
-	minWindowPeriod = 20
-	// toleratedDelay is how much longer than usual storing may take before the window shrinks.
-	toleratedDelay = 50
-	// usualDelayPeriod is how long the shortest delay counts as the usual one, at least.
-	usualDelayPeriod = 10_000
-)
-
-// windowControl chooses the size of a window. It does no I/O.
-type windowControl struct {
-	size, used int
-
-	// These fields describe the current period, which lasts about one round trip.
-	periodEnd int64
-	peak      int   // of used
-	shortest  int64 // delay of a batch
-	isBehind  bool  // see queues.Queue.IsBehind
-
-	// usual holds the shortest delays of this and the previous usualDelayPeriod.
-	usual    [2]int64
-	usualEnd int64
-	// threshold is the size from which the window grows slowly.
-	threshold int
-}
-
-func newWindowControl() windowControl {
-	return windowControl{size: restingWindow, shortest: math.MaxInt64, usual: [2]int64{math.MaxInt64, math.MaxInt64}, threshold: math.MaxInt}
-}
-
-func (c *windowControl) isFull() bool { return c.used >= c.size }
-
-func (c *windowControl) take(n int) {
-	c.used += n
-	c.peak = max(c.peak, c.used)
-}
-
-// release returns the room of a batch that has taken delay milliseconds.
-func (c *windowControl) release(n int, delay int64, isBehind bool, now int64) {
-	c.used -= n
-	c.shortest, c.isBehind = min(c.shortest, delay), c.isBehind || isBehind
-	if now < c.periodEnd {
-		return
-	}
-	if now >= c.usualEnd {
-		c.usual, c.usualEnd = [2]int64{c.shortest, c.usual[0]}, now+usualDelayPeriod
-	}
-	c.usual[0] = min(c.usual[0], c.shortest)
-	c.resize(c.shortest > 2*min(c.usual[0], c.usual[1])+toleratedDelay)
-	c.periodEnd, c.peak, c.shortest, c.isBehind = now+max(minWindowPeriod, delay), c.used, math.MaxInt64, false
-}
-
-// resize ends a period.
-func (c *windowControl) resize(isDelayed bool) {
-	switch {
-	case c.isBehind:
-		c.size = max(minWindow, min(c.size, c.peak)/2)
-		c.threshold = c.size
-	case isDelayed && c.size > restingWindow:
-		c.size = max(restingWindow, min(c.size, c.peak)*3/4)
-		c.threshold = c.size
-	case isDelayed:
-		c.usual = [2]int64{c.shortest, c.shortest} // so few messages cannot be the cause
-	case c.peak < c.size: // a window that is not in use says nothing about the capacity
-		c.size, c.threshold = max(restingWindow, min(c.size, 4*c.peak)), math.MaxInt
-	case c.size < c.threshold:
-		c.size *= 2
-	default:
-		c.size += c.size / 4
-	}
-}
+// sweepMillis is the interval at which stale windows are deleted.
+const sweepMillis = 10_000
 
 // publishWindow is the window of one queue on one event loop.
 type publishWindow struct {
-	windowControl
-	line     broker.WaitingLine
+	broker.PublishWindow
 	isListed bool // in publishWindows.throttled
 }
 
@@ -128,12 +45,10 @@ func (w *worker) windowOf(q *queues.Queue) *publishWindow {
 		return v
 	}
 	if now := w.Turn().Awake(); now >= all.sweepAt {
-		all.sweepAt = now + usualDelayPeriod
-		maps.DeleteFunc(all.byQueue, func(_ *queues.Queue, v *publishWindow) bool {
-			return v.used == 0 && !v.isListed && v.periodEnd+usualDelayPeriod < now && v.periodEnd != 0
-		})
+		all.sweepAt = now + sweepMillis
+		maps.DeleteFunc(all.byQueue, func(_ *queues.Queue, v *publishWindow) bool { return !v.isListed && v.IsStale(now) })
 	}
-	all.byQueue[q] = &publishWindow{windowControl: newWindowControl()}
+	all.byQueue[q] = &publishWindow{PublishWindow: broker.NewPublishWindow()}
 	return all.byQueue[q]
 }
 
@@ -143,13 +58,8 @@ func (w *worker) takeRoom(b *publishBatch, n int) {
 	if v == nil {
 		return
 	}
-	b.size, b.room, all.unsynced = b.size+n, b.room+n+messageOverhead, all.unsynced+n
-	if v.take(n + messageOverhead); v.isFull() {
-		w.SetLineClosed(&v.line, true)
-		if !v.isListed {
-			v.isListed, all.throttled = true, append(all.throttled, v)
-		}
-	}
+	b.size, b.room, all.unsynced = b.size+n, b.room+v.Take(w.Worker, n), all.unsynced+n
+	all.listIfFull(v)
 	if all.unsynced > w.all.o.MaxUnderWay {
 		w.SetLineClosed(&all.unsyncedLine, true)
 	}
@@ -157,36 +67,37 @@ func (w *worker) takeRoom(b *publishBatch, n int) {
 
 // releaseRoom reverses takeRoom for a batch that has an outcome.
 func (w *worker) releaseRoom(b *publishBatch) {
-	v, all, now := b.window, &w.windows, w.Turn().Awake()
+	v, all := b.window, &w.windows
 	if v == nil {
 		return
 	}
 	all.unsynced -= b.size
 	if b.outcome.Err == nil {
-		v.release(b.room, now-b.begunAt, b.p.Queue().IsBehind(w.Turn().Now()), now)
+		v.Release(w.Worker, b.room, b.begunAt, b.p.Queue().IsBehind(w.Turn().Now()))
 	} else {
-		v.used -= b.room
+		v.Cancel(w.Worker, b.room)
 	}
-	w.SetLineClosed(&v.line, v.isFull())
-	if v.isFull() && !v.isListed {
-		v.isListed, all.throttled = true, append(all.throttled, v)
-	}
+	all.listIfFull(v)
 	w.SetLineClosed(&all.unsyncedLine, all.unsynced > w.all.o.MaxUnderWay)
 }
 
-func isInUse(l *broker.WaitingLine) bool { return l.IsClosed() || l.Len() > 0 }
+func (all *publishWindows) listIfFull(v *publishWindow) {
+	if v.Line.IsClosed() && !v.isListed {
+		v.isListed, all.throttled = true, append(all.throttled, v)
+	}
+}
 
 // IsThrottling implements broker.WorkerQueues.
 func (w *worker) IsThrottling() bool {
 	all := &w.windows
 	for n := len(all.throttled); n > 0; n-- {
 		v := all.throttled[n-1]
-		if isInUse(&v.line) {
+		if v.Line.IsInUse() {
 			return true
 		}
 		v.isListed, all.throttled[n-1], all.throttled = false, nil, all.throttled[:n-1]
 	}
-	return isInUse(&all.unsyncedLine)
+	return all.unsyncedLine.IsInUse()
 }
 
 // FindLine implements broker.WorkerQueues.
@@ -194,18 +105,13 @@ func (w *worker) FindLine(name []byte, qos byte) (line *broker.WaitingLine) {
 	all := &w.windows
 	all.matched = w.matchQueues(all.matched[:0], name, qos)
 	defer clear(all.matched)
-	consider := func(l *broker.WaitingLine) {
-		if line == nil && isInUse(l) || l.IsClosed() && !line.IsClosed() {
-			line = l
-		}
-	}
 	for _, q := range all.matched {
 		if v := all.byQueue[q]; v != nil {
-			consider(&v.line)
+			line = broker.ChooseLine(line, &v.Line)
 		}
 	}
 	if len(all.matched) > 0 {
-		consider(&all.unsyncedLine)
+		line = broker.ChooseLine(line, &all.unsyncedLine)
 	}
 	return line
 }

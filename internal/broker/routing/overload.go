@@ -43,6 +43,13 @@ func (n *PeerNodes) Lag() (lag time.Duration) {
 	return lag
 }
 
+// ReportSessionsBehind implements broker.Peers.
+func (n *PeerNodes) ReportSessionsBehind() {
+	for _, o := range *n.all.Load() {
+		o.out.sendFrame(frameBehind, nil)
+	}
+}
+
 // RequestReattach implements broker.Peers.
 func (n *PeerNodes) RequestReattach(shard int, token uint64) {
 	if uint8(token) == uint8(n.self) {

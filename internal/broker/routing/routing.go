@@ -363,6 +363,7 @@ const (
 	frameHandOver   = 54 // number of the receiving node uvarint | like framePublish; see HandOver
 	frameAskLag     = 49 // requests a frameLag
 	frameLag        = 50 // result of broker.Overload.LocalLag, as a uvarint
+	frameBehind     = 56 // see ReportSessionsBehind
 )
 
 func (n *PeerNodes) node(number uint64) *peerNode {
@@ -480,6 +481,8 @@ func (n *PeerNodes) handleFrame(o *peerNode, kind byte, r *frameReader) {
 		o.parked.Store(r.Uvarint())
 	case frameAskLag:
 		o.out.sendFrame(frameLag, binary.AppendUvarint(nil, uint64(n.b.Overload.LocalLag())))
+	case frameBehind:
+		n.b.Overload.NoteSessionsBehind()
 	case frameLag:
 		o.lag.Load().recordResponse(r.Uvarint())
 	case frameFilters:

@@ -28,6 +28,7 @@ import (
 // options holds the flags.
 type options struct {
 	binary, plot, consumers         string
+	settings                        []string
 	nodes, factors                  []float64
 	devices, window, receiveMaximum int
 	capacity                        float64
@@ -53,6 +54,10 @@ func main() {
 	o := options{nodes: []float64{1, 3}, factors: []float64{0.5, 1, 2, 4, 10}}
 	flag.StringVar(&o.binary, "bin", "bin/millrace", "the millrace binary")
 	flag.StringVar(&o.plot, "plot", "bin/goodput.svg", "`file` for the plot")
+	flag.Func("set", "a `setting` for all nodes, as section.key=value; repeatable", func(s string) error {
+		o.settings = append(o.settings, s)
+		return nil
+	})
 	flag.Func("nodes", "cluster `sizes`, separated by commas (default 1,3)", listFlag(&o.nodes))
 	flag.Func("factors", "offered `loads` as multiples of the capacity (default 0.5,1,2,4,10)", listFlag(&o.factors))
 	flag.StringVar(&o.consumers, "consumers", "group", "group: four members of a shared subscription; results: members that acknowledge after their result's PUBACK; "+
@@ -88,7 +93,7 @@ func run(o *options) error {
 
 // measure prints the table for one cluster size, and returns its curve.
 func measure(ctx context.Context, o *options, nodes int) (points []chart.Point, err error) {
-	cluster, err := chaos.StartCluster(ctx, chaos.ClusterOptions{Program: o.binary, Nodes: nodes})
+	cluster, err := chaos.StartCluster(ctx, chaos.ClusterOptions{Program: o.binary, Nodes: nodes, Settings: o.settings})
 	if err != nil {
 		return nil, err
 	}

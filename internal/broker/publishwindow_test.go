@@ -1,4 +1,4 @@
-package queueing
+package broker
 
 import "testing"
 
