@@ -35,6 +35,10 @@ import (
 // next voter campaigns. Three round trips are added.
 const campaignGapTicks = 3
 
+// resumeTicks is how long a replica waits for its leader to reconnect after a pause of its own
+// process. Two followers that were paused together would otherwise elect each other.
+const resumeTicks = 15
+
 // electionState tracks a replica's election progress while its group has no leader.
 type electionState struct {
 	former uint64          // the previous leader; 0 if unknown
@@ -42,6 +46,7 @@ type electionState struct {
 	term   uint64          // term at the last tick
 	ticks  int             // ticks elapsed in the current round
 	rounds int             // rounds that ended without a leader
+	delay  int             // ticks before the first round; see resumeTicks
 }
 
 // campaignOrder returns the live voters in the order in which they campaign. The argument is the
@@ -92,6 +97,10 @@ func (g *Group) tickLeaderless() {
 		} else if v.ticks > campaignGapTicks {
 			g.replaceLeader(s.Lead) // the leader left the group and its handover message was lost
 		}
+		return
+	}
+	if v.delay > 0 {
+		v.delay--
 		return
 	}
 	if s.GetTerm() != v.term { // a new election has started; allow it time to finish
@@ -176,7 +185,9 @@ func (g *Group) replaceLeader(leader uint64) {
 	_ = g.raft.ForgetLeader() // cannot fail
 	early := g.election.early
 	g.election = electionState{former: leader, term: g.raft.BasicStatus().GetTerm()}
-	if line := g.campaignOrder(leader); len(line) > 0 && line[0] == g.replica && g.quorumUp() {
+	if hasResumed := g.host.opt.HasJustResumed; hasResumed != nil && hasResumed() {
+		g.election.delay = resumeTicks
+	} else if line := g.campaignOrder(leader); len(line) > 0 && line[0] == g.replica && g.quorumUp() {
 		g.startElection()
 		g.election.ticks = 1
 	}

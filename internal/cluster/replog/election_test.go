@@ -7,6 +7,8 @@ import (
 
 	"go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/millrace-mq/millrace/internal/store/wal"
 )
 
 // quick is the number of ticks (60 ms) that a failover may take once the failure is detected.
@@ -190,6 +192,23 @@ func TestCostlyLeaderOutlastsAPauseOfItsFollowers(t *testing.T) {
 	}
 	if pause(patientTicks + quick); g.Leadership().Mine {
 		t.Error("it still says that it leads")
+	}
+}
+
+// TestResumedFollowersAwaitTheirLeader has both followers find their link to the leader closed
+// after a pause. They wait for it, but not for long.
+func TestResumedFollowersAwaitTheirLeader(t *testing.T) {
+	c := bootCluster(t, 1, 3, GroupSettings{}, func(o *Options, _ *wal.Options) { o.HasJustResumed = func() bool { return true } })
+	c.idle()
+	old := c.leader(1)
+	c.isolate(old)
+	for _, id := range c.ids() {
+		if id != old.id {
+			c.nodes[id].host.NodeDown(old.id)
+		}
+	}
+	if ticks := c.ticksToLeader(old); ticks < resumeTicks || ticks > resumeTicks+quick {
+		t.Errorf("%d ticks until another led", ticks)
 	}
 }
 

@@ -27,6 +27,8 @@ type Options struct {
 	// RoundTrip, if not nil, returns the round trip to a node, or 0 if it is unknown. The timeouts
 	// of elections and leadership transfers grow with it. It must not block.
 	RoundTrip func(node uint64) time.Duration
+	// HasJustResumed, if not nil, reports whether the process was paused a moment ago.
+	HasJustResumed func() bool
 	// Workers is the number of goroutines that run groups. The default is GOMAXPROCS.
 	Workers int
 	// Tick is the interval of Raft's logical clock, which runs only for groups with pending work.

@@ -256,6 +256,9 @@ func (m *LocalMember) Transport() replog.Transport {
 	return m.mesh
 }
 
+// HasJustResumed is mesh.Mesh.HasJustResumed, or false on a standalone node.
+func (m *LocalMember) HasJustResumed() bool { return m.mesh != nil && m.mesh.HasJustResumed() }
+
 // RoundTrip is like mesh.Mesh.RoundTrip. It returns 0 on a standalone node.
 func (m *LocalMember) RoundTrip(node uint64) time.Duration {
 	if m.mesh == nil {

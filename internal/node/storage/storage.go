@@ -223,8 +223,9 @@ func (s *Storage) openLogs(ctx context.Context, o *Options) error {
 	node, deferSyncs := s.Member.ID().Node, o.Config.Storage.SyncInterval > 0
 	s.logs = replog.New(replog.Options{
 		Log: s.WAL, Node: node, Transport: s.Member.Transport(), MaxUncommitted: 2 * int(o.Config.Queues.MaxUnsynced), Logger: o.Log,
-		RoundTrip:  s.Member.RoundTrip,
-		DeferSyncs: func(group uint64) bool { return deferSyncs && group != catalog.Group },
+		RoundTrip:      s.Member.RoundTrip,
+		HasJustResumed: s.Member.HasJustResumed,
+		DeferSyncs:     func(group uint64) bool { return deferSyncs && group != catalog.Group },
 		// A failed replica aborts startup. After startup, a failure stops the node only if this
 		// version is too old for the data. For any other failure, the node's remaining replicas
 		// keep running.
