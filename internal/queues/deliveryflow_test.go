@@ -33,3 +33,30 @@ func TestOnlyTheBrokersOwnDelaySlowsPublishers(t *testing.T) {
 		}
 	}
 }
+
+// Publishers offer 3,000 messages per second to a broker that lags, and send a tenth while slowed.
+func TestSlowingThatDoesNotHelpEnds(t *testing.T) {
+	const elapsed, samples, offered = FlowSampleMillis * time.Millisecond, 2400, 75
+	for name, c := range map[string]struct {
+		leased, delivered, deliveredIfSlowed int // the last two in each sample
+		minSlowed, maxSlowed                 int // samples
+	}{
+		"a slow member with a small window": {1, 3, 4, 0, samples / 20},
+		"members that the broker starves":   {20, 15, 60, samples / 4, samples},
+	} {
+		now := partition.GroupFlow{Leased: c.leased}
+		flow, isBehind, slowed := NewFlowJudge(now), false, 0
+		for range samples {
+			arrived, delivered := offered, c.delivered
+			if isBehind {
+				arrived, delivered, slowed = offered/10, c.deliveredIfSlowed, slowed+1
+			}
+			delivered = min(delivered, int(now.Undelivered)+arrived)
+			now.Undelivered, now.Leases = uint64(int(now.Undelivered)+arrived-delivered), now.Leases+uint64(delivered)
+			isBehind = flow.Update(now, elapsed, 5*time.Millisecond)
+		}
+		if slowed < c.minSlowed || slowed > c.maxSlowed {
+			t.Errorf("%s: the publishers are slowed in %d of %d samples", name, slowed, samples)
+		}
+	}
+}

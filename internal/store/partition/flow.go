@@ -4,7 +4,11 @@ import "iter"
 
 // GroupFlow describes how the deliveries of a consumer group keep up with its messages.
 type GroupFlow struct {
-	ID uint64
+	ID   uint64
+	Name string
+	// IsBuffered is for the caller to set if the members keep leased messages waiting, as a
+	// connector does. The length of a lease then says nothing about them.
+	IsBuffered bool
 	// Undelivered counts the messages that the dispatcher has not reached, or that wait for the
 	// member that owns their key.
 	Undelivered uint64
@@ -21,7 +25,7 @@ func (d *Dispatcher) Flows() iter.Seq[GroupFlow] {
 			if c.stream || len(c.members) == 0 || len(c.waiting) >= d.waitingLimit() {
 				continue
 			}
-			f := GroupFlow{ID: c.id, Undelivered: d.m.end - min(c.next, d.m.end), Leases: c.leaseCount}
+			f := GroupFlow{ID: c.id, Name: c.name, Undelivered: d.m.end - min(c.next, d.m.end), Leases: c.leaseCount}
 			if c.keys != nil {
 				f.Undelivered += uint64(c.keys.parked.used)
 			}
