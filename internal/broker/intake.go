@@ -81,7 +81,7 @@ func (c *Connection) awaitIntake(w *Worker, p *mqtt.Publish) error {
 		return nil
 	}
 	queue, quiet := &line.others, max(0, c.quietTime(w.turn))
-	if c.hasUnacknowledged() {
+	if c.hasUnacknowledged() || c.rare != nil && c.rare.connector {
 		queue = &line.consumers
 	}
 	if isVisited {

@@ -3,45 +3,86 @@ package broker
 import (
 	"fmt"
 	"testing"
+	"time"
 
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// A device that sends little is served before the messages that others have sent earlier.
-func TestQuietPublisherOvertakesFloods(t *testing.T) {
-	const flooders, messages = 10, 400
+// countOvertaking has ten clients flood one event loop, and the client "last" send its messages
+// after them. It returns how many messages of the flood arrive before the last of those.
+func countOvertaking(t *testing.T, messages int, prepare func(*Connection)) (count int) {
+	const flooders = 10
 	r := newRig(t, nil)
 	watcher := r.dial(t, mqtt.V5, "watcher", nil)
 	watcher.subscribe("#", 0)
-	quiet := r.dial(t, mqtt.V5, "quiet", nil)
+	last := r.dial(t, mqtt.V5, "last", nil)
 	var floods []*peer
 	for i := 0; len(floods) < flooders; i++ {
 		if i == 1000 {
 			t.Fatal("every client comes to another loop")
 		}
 		id := fmt.Sprint("flood", i)
-		if p := r.dial(t, mqtt.V5, id, nil); r.find(id).loopIndex() == r.find("quiet").loopIndex() {
+		if p := r.dial(t, mqtt.V5, id, nil); r.find(id).loopIndex() == r.find("last").loopIndex() {
 			floods = append(floods, p)
 		}
 	}
-	var flood []byte
-	for i := range messages {
-		flood = (&mqtt.Publish{Topic: []byte("flood"), QoS: 1, PacketID: uint16(i + 1)}).Append(flood, mqtt.V5)
-	}
 	// Write all input while the event loop is blocked, so that it sees it at once.
-	r.onLoop("quiet", func(*Connection, *netpoll.Turn) {
+	r.onLoop("last", func(c *Connection, _ *netpoll.Turn) {
+		prepare(c)
 		for _, p := range floods {
-			p.write(flood)
+			p.write(encodePublishes("flood", floodMessages, nil))
 		}
-		quiet.write((&mqtt.Publish{Topic: []byte("quiet"), QoS: 1, PacketID: 1}).Append(nil, mqtt.V5))
+		last.write(encodePublishes("last", messages, nil))
 	})
-	for n := range flooders*messages + 1 {
-		if string(watcher.next().Topic) == "quiet" && n > 2*messages {
-			t.Errorf("the message waited for %d others", n)
+	for messages > 0 {
+		if string(watcher.next().Topic) == "last" {
+			messages--
+		} else {
+			count++
 		}
 	}
 	if waits := r.Overload.PublisherWaits(); waits.Count == 0 {
+		t.Errorf("the waits are %+v", waits)
+	}
+	return count
+}
+
+const floodMessages = 400
+
+func encodePublishes(topic string, count int, payload []byte) (b []byte) {
+	for i := range count {
+		b = (&mqtt.Publish{Topic: []byte(topic), QoS: 1, PacketID: uint16(i + 1), Payload: payload}).Append(b, mqtt.V5)
+	}
+	return b
+}
+
+// A device that sends little is served before the messages that others have sent earlier.
+func TestQuietPublisherOvertakesFloods(t *testing.T) {
+	if n := countOvertaking(t, 1, func(*Connection) {}); n > 2*floodMessages {
+		t.Errorf("the message waited for %d others", n)
+	}
+}
+
+// A bridge carries messages that another broker has accepted, so it goes before devices.
+func TestConnectorOvertakesFloods(t *testing.T) {
+	if n := countOvertaking(t, floodMessages, func(c *Connection) { c.ensureRare().connector = true }); n > 5*floodMessages {
+		t.Errorf("the messages waited for %d others", n)
+	}
+}
+
+// A message for a clean session is acknowledged at once, so no commit limits its publisher.
+func TestPublishersWaitWhileASessionIsBehind(t *testing.T) {
+	r := newRig(t, nil)
+	watcher, device := r.dial(t, mqtt.V5, "watcher", nil), r.dial(t, mqtt.V5, "device", nil)
+	watcher.subscribe("#", 0)
+	r.Overload.sessionsBehindAt.Store(r.Now() + time.Hour.Milliseconds())
+	const messages = 40
+	go device.write(encodePublishes("t", messages, make([]byte, 16<<10)))
+	for range messages {
+		watcher.next()
+	}
+	if waits := r.Overload.PublisherWaits(); waits.Time < 2*briefHold {
 		t.Errorf("the waits are %+v", waits)
 	}
 }

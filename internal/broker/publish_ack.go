@@ -381,16 +381,11 @@ func (w *Worker) NotePublisher(to AckTarget) {
 // pendingAck have finished, and returns true. If that pendingAck is nil, there is nothing to wait
 // for, so ackWhenSaved does nothing and returns false.
 func (c *Connection) ackWhenSaved(p *Publication, a *pendingAck, to AckTarget, answer session.PublishAck) bool {
-	if waits := a != nil; to.ticket != 0 && waits != c.client.hasFlag(usesSessionWindow) {
-		c.client.mu.Lock()
-		c.client.setFlag(usesSessionWindow, waits)
-		c.client.mu.Unlock()
+	if to.ticket != 0 {
+		c.enterSessionWindow(p.w, a, p.m.Size(), answer.Code == mqtt.Success)
 	}
 	if a == nil {
 		return false
-	}
-	if to.ticket != 0 && !p.w.Outside() {
-		p.w.intake.sessions.take(p.w, a, p.m.Size())
 	}
 	a.to = to
 	if !p.inOutbox { // for an outbox message, the answer is set when it is routed

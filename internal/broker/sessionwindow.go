@@ -13,6 +13,9 @@ type sessionWindow struct {
 	PublishWindow
 	hasMoved  bool // a message has been stored since the last check
 	isWatched bool // a check is due
+	// briefRoom is what holdBriefly has taken since the awake time briefSince.
+	briefRoom  int
+	briefSince int64
 }
 
 // stallInterval is how long a full window may store nothing before it grows. The messages for an
@@ -23,6 +26,52 @@ const stallInterval = 100 * time.Millisecond
 func (v *sessionWindow) take(w *Worker, a *pendingAck, size int) {
 	a.room, a.takenAt = v.Take(w, size), w.turn.Awake()
 	v.watch(w)
+}
+
+// While sessions have been behind within limitedMillis, a message that waits for nothing uses the
+// window for briefHold. That limits the rate of messages for clean sessions, too.
+const (
+	limitedMillis = 1000
+	briefHold     = 10 * time.Millisecond
+)
+
+// holdBriefly counts a message that has been acknowledged at once.
+func (v *sessionWindow) holdBriefly(w *Worker, size int) {
+	if v.briefRoom == 0 {
+		v.briefSince = w.turn.Awake()
+		w.after(briefHold, v.endBriefHold)
+	}
+	v.briefRoom += v.Take(w, size)
+}
+
+func (v *sessionWindow) endBriefHold(w *Worker) {
+	v.Release(w, v.briefRoom, v.briefSince, w.b.Overload.areSessionsBehind(w.turn.Now()))
+	v.briefRoom, v.hasMoved = 0, true
+	v.watch(w)
+}
+
+// after runs a task on the worker's event loop after a delay.
+func (w *Worker) after(delay time.Duration, task func(*Worker)) {
+	b, loop := w.b, w.turn.Loop()
+	time.AfterFunc(delay, func() { loop.Do(func(t *netpoll.Turn) { task(b.worker(t)) }) })
+}
+
+// enterSessionWindow counts a QoS 1 or 2 message of size bytes that has been routed. a is nil if
+// its acknowledgement waits for nothing.
+func (c *Connection) enterSessionWindow(w *Worker, a *pendingAck, size int, hasSubscribers bool) {
+	isLimited := a != nil || hasSubscribers && w.turn.Now() < w.b.Overload.sessionsBehindAt.Load()+limitedMillis
+	if isLimited != c.client.hasFlag(usesSessionWindow) {
+		c.client.mu.Lock()
+		c.client.setFlag(usesSessionWindow, isLimited)
+		c.client.mu.Unlock()
+	}
+	switch {
+	case !isLimited || w.Outside():
+	case a != nil:
+		w.intake.sessions.take(w, a, size)
+	default:
+		w.intake.sessions.holdBriefly(w, size)
+	}
 }
 
 // release reverses take, if that was called for a.
@@ -44,8 +93,7 @@ func (v *sessionWindow) watch(w *Worker) {
 		return
 	}
 	v.isWatched, v.hasMoved = true, false
-	b, loop := w.b, w.turn.Loop()
-	time.AfterFunc(stallInterval, func() { loop.Do(func(t *netpoll.Turn) { v.checkStall(b.worker(t)) }) })
+	w.after(stallInterval, v.checkStall)
 }
 
 func (v *sessionWindow) checkStall(w *Worker) {

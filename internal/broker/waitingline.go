@@ -5,8 +5,8 @@ import "container/heap"
 // WaitingLine holds the publishers of one event loop that wait for the same resource. That loop
 // owns it. The zero value is open and empty. See docs/design/overload.md.
 type WaitingLine struct {
-	// consumers have unacknowledged deliveries. Their messages often finish earlier work, and their
-	// acknowledgements wait behind those messages, so they get most of the turns.
+	// consumers have unacknowledged deliveries, or are connectors. Their messages often finish
+	// earlier work, and acknowledgements wait behind those messages, so they get most of the turns.
 	consumers, others fairQueue
 	turns             int
 	isClosed          bool
