@@ -408,7 +408,7 @@ func (c *connector) clientID(p *queues.Partition) string {
 	if q.Name != QueueOf(c.Name) && !sole {
 		id += "-" + q.Name
 	}
-	if len(q.Partitions) > 1 {
+	if len(q.Partitions()) > 1 {
 		id = fmt.Sprintf("%s-%d", id, p.Number)
 	}
 	return id

@@ -128,13 +128,13 @@ func (c *connector) resyncLoop(ctx context.Context, q *queues.Queue) {
 			return
 		case <-c.resync:
 		}
-		for end := time.Now().Add(leaderWait); !q.Partitions[0].Leads() && time.Now().Before(end); {
+		for end := time.Now().Add(leaderWait); !q.Partitions()[0].Leads() && time.Now().Before(end); {
 			if !sleepWithJitter(ctx, leaderPollInterval) {
 				return
 			}
 		}
 		before := c.countSettled()
-		if !q.Partitions[0].Leads() || before < sentEnough && c.hasBacklog(q.Partitions[0]) {
+		if !q.Partitions()[0].Leads() || before < sentEnough && c.hasBacklog(q.Partitions()[0]) {
 			continue
 		}
 		count, err := c.sync(ctx, q)

@@ -135,7 +135,7 @@ func (s *sourceQueue) open() (*queues.Queue, error) {
 // group is still missing, so the next call tries again.
 func (s *sourceQueue) join(q *queues.Queue) error {
 	c := s.c
-	leads := q.Partitions[0].Leads() // only the leader has an up-to-date list of consumer groups
+	leads := q.Partitions()[0].Leads() // only the leader has an up-to-date list of consumer groups
 	if c.o.Retained && s.isOwnQueue() && len(s.out) > 0 && !q.HasGroup(s.group) {
 		if !leads {
 			return errNotLeader
@@ -165,7 +165,7 @@ func (s *sourceQueue) serve(q *queues.Queue) {
 	ctx, cancel := context.WithCancel(c.stopped)
 	var running sync.WaitGroup
 	if s.isOwnQueue() && len(c.in) > 0 {
-		k, connect := c.driver.(inboundDriver).newReceiver(q.Partitions[0])
+		k, connect := c.driver.(inboundDriver).newReceiver(q.Partitions()[0])
 		c.receiver.Store(k)
 		running.Go(func() { k.run(ctx, k.shouldReceive, c.countTransfers, connect) })
 	}
@@ -173,7 +173,7 @@ func (s *sourceQueue) serve(q *queues.Queue) {
 	consumer := queues.NewConsumer(q, s.group, "", s)
 	consumer.SetWindow(c.bufferSize(), true)
 	if len(s.routes) > 0 {
-		for _, p := range q.Partitions {
+		for _, p := range q.Partitions() {
 			all = append(all, newPartitionSender(s, consumer, p))
 		}
 	}
@@ -248,7 +248,7 @@ func (s *sourceQueue) retryHeld(ctx context.Context, consumer *queues.Consumer) 
 		} else {
 			sleepWithJitter(ctx, queueRetryInterval)
 		}
-		for _, p := range consumer.Queue.Partitions {
+		for _, p := range consumer.Queue.Partitions() {
 			consumer.NotifyRoom(p)
 			p.Wake()
 		}

@@ -215,7 +215,7 @@ func TestDeadConsumerTakesAtMostHalfTheDisk(t *testing.T) {
 func TestConnectorIsCrowdedBeforeItsShareIsFull(t *testing.T) {
 	r := newShareRig(t, addDeadConnector)
 	r.publish("jobs")
-	p := r.node.store.Queues.Find([]byte("connector.dead")).Partitions[0]
+	p := r.node.store.Queues.Find([]byte("connector.dead")).Partitions()[0]
 	for !p.CrowdsShare() {
 		if !r.publish("jobs") {
 			t.Fatal("a message was rejected first")
@@ -263,7 +263,7 @@ func TestHealthyGroupOfTheSameUserMayFallBehind(t *testing.T) {
 	r.fill("jobs")
 	r.relay(healthy, "other", 1)
 	r.waitUntil("the message is settled", func() bool {
-		return r.node.store.Queues.FindBacklog("$share/healthy/other").Partitions[0].LocalStatus().Depth == 0
+		return r.node.store.Queues.FindBacklog("$share/healthy/other").Partitions()[0].LocalStatus().Depth == 0
 	})
 	healthy.Leave()
 	if size := r.fill("other") * shareMessageSize; size < shareDiskSize/24 || size > shareDiskSize/6 {
@@ -279,7 +279,7 @@ func TestManyEmptyBacklogsStayNearTheirShare(t *testing.T) {
 	healthy.Subscribe("$share/healthy/other", 1)
 	r.relay(healthy, "other", 1)
 	r.waitUntil("the message is settled", func() bool {
-		return r.node.store.Queues.FindBacklog("$share/healthy/other").Partitions[0].LiveBytes() == 0
+		return r.node.store.Queues.FindBacklog("$share/healthy/other").Partitions()[0].LiveBytes() == 0
 	})
 	for i := range backlogs {
 		r.abandon(fmt.Sprint("dead", i), fmt.Sprint("$share/dead/jobs/", i))
@@ -352,7 +352,7 @@ func TestGroupOfQoS0ConsumersGivesWayBeforeTheShare(t *testing.T) {
 			for u, _ := q.ShareUse(); u.Used < 0.96; u, _ = q.ShareUse() {
 				r.relay(worker, "$queue/jobs", 1)
 			}
-			groups := q.Partitions[0].Status().Groups
+			groups := q.Partitions()[0].Status().Groups
 			i := slices.IndexFunc(groups, func(g queues.GroupStatus) bool { return g.Name == "default" })
 			if expiry := q.GroupExpiry(&groups[i].GroupInfo); isUpgraded != (expiry == 0) {
 				t.Fatalf("the group expires after %v", expiry)
@@ -469,7 +469,7 @@ func TestAbandonedBacklogGivesWayOnlyWhenSpaceIsShort(t *testing.T) {
 		t.Fatal("the backlog has ended on a disk with room")
 	}
 	r.fill("$queue/filler")
-	r.waitUntil("space is short", func() bool { return all.FindBacklog(group).Partitions[0].IsSpaceShort() })
+	r.waitUntil("space is short", func() bool { return all.FindBacklog(group).Partitions()[0].IsSpaceShort() })
 	r.suspend(2 * time.Minute)
 	r.awaitAlarm("messages_lost", group)
 }
@@ -479,7 +479,7 @@ func TestHistoryGivesWayWhenSpaceIsShort(t *testing.T) {
 	r := newShareRig(t, func(c *config.Config) {
 		c.History.Enabled, c.History.MaxBytes, c.Queues.Defaults.MaxBytes = true, 32<<20, 0
 	})
-	rng, history := rand.NewChaCha8([32]byte{}), r.node.store.Queues.History().Partitions[0]
+	rng, history := rand.NewChaCha8([32]byte{}), r.node.store.Queues.History().Partitions()[0]
 	r.waitUntil("the history is large", func() bool {
 		_, _ = rng.Read(r.payload)
 		r.publish("readings")

@@ -33,7 +33,7 @@ func fillDay(b *testing.B, s *storage.Storage, from time.Time) {
 	rng := tier.NewRand(b)
 	var now atomic.Int64
 	now.Store(from.UnixMilli())
-	p := s.Queues.History().Partitions[0]
+	p := s.Queues.History().Partitions()[0]
 	stored, underWay := make(storedBlocks, 1000), 0
 	await := func(limit int) {
 		for ; underWay > limit; underWay-- {

@@ -206,7 +206,7 @@ func (qs *Set) endBacklogs() {
 			b.mu.Unlock()
 		case <-tick.C:
 			for _, r := range qs.o.Replicas.Table().Backlogs() {
-				if q := qs.find(r.Name); q != nil && q.Partitions[0].needsReview(r) {
+				if q := qs.find(r.Name); q != nil && q.Partitions()[0].needsReview(r) {
 					names = append(names, r.Name)
 				}
 			}
@@ -266,7 +266,7 @@ func (qs *Set) reviewBacklogs(ctx context.Context, names []string) {
 			}
 			changing.Go(func() { qs.commitReview(ctx, name, change, expiry) })
 		} else if q := qs.find(name); q != nil && counts[i] > 0 && !holdsDeadLetters(name) {
-			q.Partitions[0].dropUnwanted(counts[i], expiry)
+			q.Partitions()[0].dropUnwanted(counts[i], expiry)
 		}
 	}
 }
@@ -277,7 +277,7 @@ func (qs *Set) commitReview(ctx context.Context, name string, change *catalog.Ch
 	var depth uint64
 	// An expiry of 0 asks for the messages to end with the last subscription.
 	if q, end := qs.find(name), change.EndBacklog; q != nil && end != nil && end.AbandonedAt == 0 && expiry != 0 {
-		depth = q.Partitions[0].Status().Depth
+		depth = q.Partitions()[0].Status().Depth
 	}
 	if qs.o.Replicas.ChangeAndAwait(ctx, change) == nil && depth > 0 {
 		qs.o.Drops.RecordLoss(drop.Loss{Holder: name, Count: depth, Cause: "the backlog was deleted, because the group had no subscriber; see limits.group_backlog_expiry"})
@@ -310,7 +310,7 @@ func (qs *Set) planBacklogChange(r *catalog.QueueRecord, subscribers int, expiry
 // no dead letters and will get none.
 func (qs *Set) isSpentDeadLetterQueue(name string) bool {
 	q := qs.find(name)
-	return qs.o.Replicas.Table().FindQueue(catalog.SourceOf(name)) == nil && q != nil && q.Partitions[0].Leads() && q.Partitions[0].LocalStatus().Depth == 0
+	return qs.o.Replicas.Table().FindQueue(catalog.SourceOf(name)) == nil && q != nil && q.Partitions()[0].Leads() && q.Partitions()[0].LocalStatus().Depth == 0
 }
 
 // DeleteBacklog deletes the backlog q without waiting for its expiry. The error is
@@ -351,7 +351,7 @@ func (qs *Set) BacklogExpiry(name string) int64 {
 	case r == nil || r.AbandonedAt == 0:
 	case expiry != config.Auto:
 		return max(r.AbandonedAt, qs.startedAt) + expiry
-	case q != nil && q.Partitions[0].mustGiveWay(qs.clock.Now()):
+	case q != nil && q.Partitions()[0].mustGiveWay(qs.clock.Now()):
 		return max(r.AbandonedAt+unattendedPeriod.Milliseconds(), qs.startedAt+resubscribeGrace.Milliseconds())
 	}
 	return 0
@@ -463,7 +463,7 @@ func (qs *Set) Unclaim(id, offset, claimant uint64, m *message.Message, done fun
 			done(true)
 			return
 		}
-		proposeOne(q.Partitions[0].ProposeAdmitted, &b, func(o partition.AppendOutcome, err error) {
+		proposeOne(q.Partitions()[0].ProposeAdmitted, &b, func(o partition.AppendOutcome, err error) {
 			if err != nil || o.Status == partition.Full {
 				retry()
 			} else {
@@ -482,7 +482,7 @@ func (qs *Set) MoveToBacklog(q *Queue, m *message.Message, done func(isStored bo
 	stored.Dedup = partition.DedupOf([]byte(rand.Text()))
 	var attempt func()
 	attempt = func() {
-		q.Partitions[0].Store(&stored, qs.clock.Now(), func(o partition.AppendOutcome, err error) {
+		q.Partitions()[0].Store(&stored, qs.clock.Now(), func(o partition.AppendOutcome, err error) {
 			if isStored := err == nil && o.Status != partition.Full; isStored || q.IsDeleted() || qs.stopping.Err() != nil {
 				done(isStored)
 			} else {

@@ -71,7 +71,7 @@ func (qs *Set) proposeClaim(c *pendingClaim) {
 	})
 	err := replog.ErrNotLeader // causes a retry if the backlog is not open here yet
 	if q != nil {
-		err = q.Partitions[0].log.Propose(partition.AppendClaim(nil, qs.clock.Now(), c.offset, c.claimant, c.isFinal), true, finish)
+		err = q.Partitions()[0].log.Propose(partition.AppendClaim(nil, qs.clock.Now(), c.offset, c.claimant, c.isFinal), true, finish)
 	}
 	if err != nil {
 		finish(replog.Outcome{Err: err})

@@ -65,7 +65,7 @@ func (c *Consumer) AnnounceWindow() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for number, i := range c.slots {
-		p := c.Queue.Partitions[number]
+		p := c.Queue.Partitions()[number]
 		p.mu.Lock()
 		if i >= 0 && p.mu.slots[i].consumer == c {
 			p.applyWindow(i)
@@ -95,7 +95,7 @@ func (c *Consumer) Attach() (complete bool) {
 	if !c.subscribed.Load() {
 		return false
 	}
-	parts := c.Queue.Partitions
+	parts := c.Queue.Partitions()
 	if c.slots == nil {
 		c.slots = make([]int, len(parts))
 		for i := range c.slots {
@@ -120,7 +120,7 @@ func (c *Consumer) Detach(keep bool) {
 	if !keep {
 		defer c.Unsubscribe()
 	}
-	for i, p := range c.Queue.Partitions {
+	for i, p := range c.Queue.Partitions() {
 		if c.slots != nil && c.slots[i] >= 0 && p.detach(c.slots[i], keep) {
 			c.slots[i] = -1
 		}
@@ -154,7 +154,7 @@ func (c *Consumer) NotifyRoom(p *Partition) (isRequested bool) {
 
 // Resume is like NotifyRoom for all partitions, and wakes them.
 func (c *Consumer) Resume() {
-	for _, p := range c.Queue.Partitions {
+	for _, p := range c.Queue.Partitions() {
 		c.NotifyRoom(p)
 		p.Wake()
 	}

@@ -77,7 +77,7 @@ func (q *Queue) ensureGroupWithoutLeaders(g *partition.GroupSpec, missing []*Par
 // returns false if no partition has a leader. The error is partition.ErrFilter if the existing
 // group's filter differs from g. findGroupOnLeaders blocks while it queries the leaders.
 func (q *Queue) findGroupOnLeaders(g *partition.GroupSpec) (found bool, err error) {
-	for _, p := range q.Partitions {
+	for _, p := range q.Partitions() {
 		if p.LacksLeader() {
 			continue
 		}
@@ -118,7 +118,7 @@ func (q *Queue) createGroup(g *partition.GroupSpec, tries int, report func(error
 	}
 	missing, differs := q.partitionsWithoutGroup(g)
 	if g.Stream || differs {
-		missing = q.Partitions
+		missing = q.Partitions()
 	}
 	if len(missing) == 0 {
 		done(nil)
@@ -130,7 +130,7 @@ func (q *Queue) createGroup(g *partition.GroupSpec, tries int, report func(error
 	if differs || slices.ContainsFunc(missing, (*Partition).lacksReplica) {
 		command = partition.AppendSetGroup(nil, g)
 	}
-	if q.Partitions[0].hasOtherMembers(g) { // a remote leader checks this in Admit
+	if q.Partitions()[0].hasOtherMembers(g) { // a remote leader checks this in Admit
 		done(partition.ErrFilter)
 		return
 	}
@@ -159,7 +159,7 @@ func (q *Queue) createGroup(g *partition.GroupSpec, tries int, report func(error
 // partitionsWithoutGroup returns the partitions whose local replica lacks the group g. differs is
 // true if one has the group with a different filter.
 func (q *Queue) partitionsWithoutGroup(g *partition.GroupSpec) (missing []*Partition, differs bool) {
-	for _, p := range q.Partitions {
+	for _, p := range q.Partitions() {
 		p.mu.Lock()
 		info, ok := p.mu.machine.Group(g.Name)
 		p.mu.Unlock()
@@ -192,7 +192,7 @@ func (p *Partition) lacksReplica() bool {
 // replica of that partition cannot check and returns true; an operation on a missing group then
 // fails at the leader.
 func (q *Queue) HasGroup(name string) bool {
-	p := q.Partitions[0]
+	p := q.Partitions()[0]
 	if p.lacksReplica() {
 		return true
 	}
@@ -218,7 +218,7 @@ func (q *Queue) seek(name string, to partition.StartPosition, tries int, done fu
 			q.seek(name, to, tries-1, done)
 			return
 		}
-		for _, p := range q.Partitions {
+		for _, p := range q.Partitions() {
 			p.Wake()
 		}
 		if isPartial {
@@ -226,7 +226,7 @@ func (q *Queue) seek(name string, to partition.StartPosition, tries int, done fu
 		}
 		done(err)
 	}
-	a.start(q.Partitions, partition.AppendSeek(nil, name, to))
+	a.start(q.Partitions(), partition.AppendSeek(nil, name, to))
 }
 
 // DeleteGroup deletes a consumer group from every partition. It fails with partition.ErrNoGroup if
@@ -240,13 +240,13 @@ func (q *Queue) DeleteGroup(name string, done func(error)) {
 		done(partition.ErrNoGroup)
 		return
 	}
-	for _, p := range q.Partitions {
+	for _, p := range q.Partitions() {
 		if p.memberCount(name) > 0 {
 			done(partition.ErrGroupInUse)
 			return
 		}
 	}
-	proposeToAll(q.Partitions, partition.AppendDeleteGroup(nil, name), func(err error) {
+	proposeToAll(q.Partitions(), partition.AppendDeleteGroup(nil, name), func(err error) {
 		if errors.Is(err, partition.ErrNoGroup) {
 			err = nil
 		}
@@ -271,7 +271,7 @@ func (p *Partition) memberCount(group string) int {
 func (q *Queue) DeleteCursors(keep func(name string) bool, done func(error)) {
 	a := &allPartitionsProposal{done: done}
 	a.left.Store(1)
-	for _, p := range q.Partitions {
+	for _, p := range q.Partitions() {
 		p.mu.Lock()
 		groups := p.mu.machine.Groups(nil)
 		p.mu.Unlock()
@@ -294,8 +294,8 @@ func (q *Queue) Purge(done func(dropped uint64, err error)) {
 
 // purge proposes to each partition the command that plan makes from the status of its leader.
 func (q *Queue) purge(done func(dropped uint64, err error), plan func(*PartitionStatus) []byte) {
-	commands := make([][]byte, len(q.Partitions))
-	for i, p := range q.Partitions {
+	commands := make([][]byte, len(q.Partitions()))
+	for i, p := range q.Partitions() {
 		s, err := p.statusOnLeader()
 		if err != nil {
 			done(0, err)
@@ -304,9 +304,9 @@ func (q *Queue) purge(done func(dropped uint64, err error), plan func(*Partition
 		commands[i] = plan(&s)
 	}
 	a := &allPartitionsProposal{}
-	a.left.Store(int32(len(q.Partitions)))
+	a.left.Store(int32(len(q.Partitions())))
 	a.done = func(err error) { done(a.sum.Load(), err) }
-	for i, p := range q.Partitions {
+	for i, p := range q.Partitions() {
 		a.propose(p, commands[i])
 	}
 }

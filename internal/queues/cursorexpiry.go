@@ -41,7 +41,7 @@ func (q *Queue) DeleteUnusedCursor(name string) {
 // findOrphanedCursors returns the cursors of no session. It returns nil unless this node leads the
 // first partition, and knows all sessions of the cluster.
 func (q *Queue) findOrphanedCursors() []partition.GroupInfo {
-	first := q.Partitions[0]
+	first := q.Partitions()[0]
 	if !first.Leads() {
 		return nil
 	}

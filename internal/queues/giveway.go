@@ -51,7 +51,7 @@ func (qs *Set) yieldUnmatchedOnce(before map[*holder]int64) map[*holder]int64 {
 	sizes, now := map[*holder]int64{}, qs.clock.Now()
 	for _, q := range qs.Queues() {
 		h := q.holder
-		for _, p := range q.Partitions {
+		for _, p := range q.Partitions() {
 			unmatched := p.share.unmatched.Load()
 			if unmatched == 0 {
 				continue

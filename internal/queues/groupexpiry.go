@@ -89,7 +89,7 @@ func (q *Queue) GroupExpiry(g *partition.GroupInfo) time.Duration {
 	// At its share, a queue rejects the messages of all groups, even if the disk has room.
 	now := q.set.clock.Now()
 	isAtShare := func(p *Partition) bool { return p.Share(now) == ShareReached }
-	if q.Partitions[0].mustGiveWay(now) || slices.ContainsFunc(q.Partitions, isAtShare) {
+	if q.Partitions()[0].mustGiveWay(now) || slices.ContainsFunc(q.Partitions(), isAtShare) {
 		return unattendedPeriod
 	}
 	return 0
@@ -97,15 +97,15 @@ func (q *Queue) GroupExpiry(g *partition.GroupInfo) time.Duration {
 
 // hasOtherGroup reports whether the queue has a consumer group other than the named one.
 func (q *Queue) hasOtherGroup(name string) bool {
-	return slices.ContainsFunc(q.Partitions[0].groups(), func(g partition.GroupInfo) bool { return !g.Stream && g.Name != name })
+	return slices.ContainsFunc(q.Partitions()[0].groups(), func(g partition.GroupInfo) bool { return !g.Stream && g.Name != name })
 }
 
 // expiredEverywhere reports whether the named group has expired on every node. It blocks while it
 // queries the other nodes.
 func (q *Queue) expiredEverywhere(name string, now int64) bool {
-	first := q.Partitions[0]
+	first := q.Partitions()[0]
 	all := partition.GroupInfo{IsCasual: true}
-	for _, p := range q.Partitions {
+	for _, p := range q.Partitions() {
 		s := p.Status()
 		if !s.Leads && s.Leader == 0 {
 			return false // without a leader, the group's activity in this partition is unknown
@@ -152,7 +152,7 @@ func (qs *Set) expireGroups() {
 }
 
 func (q *Queue) expireGroups(now int64) {
-	first := q.Partitions[0]
+	first := q.Partitions()[0]
 	shared := first.set.IsClustered()
 	if shared && !first.Leads() {
 		return
@@ -208,7 +208,7 @@ func (q *Queue) deleteUnusedGroup(name, why string) {
 // groupTotals aggregates the statistics of a consumer group over all partitions.
 func (q *Queue) groupTotals(name string) (sum partition.GroupInfo) {
 	sum.Name = name
-	for _, p := range q.Partitions {
+	for _, p := range q.Partitions() {
 		p.mu.Lock()
 		g, _ := p.mu.machine.Group(name)
 		p.mu.Unlock()

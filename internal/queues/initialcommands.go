@@ -48,7 +48,7 @@ func (p *Partition) PrepareEmptyRestart() {
 
 // collectGroups returns each consumer group once that is in known or in the status of a partition.
 func (q *Queue) collectGroups(status func(*Partition) PartitionStatus, known []catalog.ConsumerGroup) []catalog.ConsumerGroup {
-	for _, p := range q.Partitions {
+	for _, p := range q.Partitions() {
 		known = addGroups(known, status(p).consumerGroups())
 	}
 	return known

@@ -19,11 +19,11 @@ type Queue struct {
 	// These fields do not change after the queue is opened.
 	Name          string
 	ID            uint64
-	Partitions    []*Partition
 	set           *Set
 	holder        *holder
 	initialGroups []catalog.ConsumerGroup
 
+	partitions    atomic.Pointer[[]*Partition]
 	record        *catalog.QueueRecord // latest catalog record; accessed only by reconcile
 	hasTenantData atomic.Bool
 	disk          atomic.Int64 // the sum of partitionShare.disk
@@ -52,6 +52,9 @@ type Queue struct {
 	overflowing atomic.Bool
 	key         atomic.Pointer[config.PartitionKey]
 }
+
+// Partitions returns the partitions, by number. The caller must not modify the slice.
+func (q *Queue) Partitions() []*Partition { return *q.partitions.Load() }
 
 // storeSettings replaces the queue's settings. It caps the message size so that a message fits in a
 // log command of maxCommand bytes, regardless of the configured limit.
@@ -118,6 +121,7 @@ func (q *Queue) IsDeleted() bool { return q.deleted.Load() }
 // DeletedQueue returns a placeholder for a deleted queue. It has only a name.
 func (qs *Set) DeletedQueue(name string) *Queue {
 	q := &Queue{Name: name, set: qs}
+	q.partitions.Store(new([]*Partition))
 	q.deleted.Store(true)
 	return q
 }
@@ -137,15 +141,15 @@ func (q *Queue) KeyOf(m *partition.Message) partition.KeyHash {
 
 // Partition returns the partition for a key. If key is 0, it selects a partition round-robin.
 func (q *Queue) Partition(key partition.KeyHash) *Partition {
-	n := len(q.Partitions)
+	n := len(q.Partitions())
 	switch {
 	case n == 1:
-		return q.Partitions[0]
+		return q.Partitions()[0]
 	case key != 0:
-		return q.Partitions[key.Partition(n)]
+		return q.Partitions()[key.Partition(n)]
 	}
 	run := uint64(min(max(n/spreadPer, 1), spreadRun))
-	return q.Partitions[q.roundRobin.Add(1)/run%uint64(n)]
+	return q.Partitions()[q.roundRobin.Add(1)/run%uint64(n)]
 }
 
 // Publish stores one message and waits until it is as durable as the queue's settings require. The

@@ -246,7 +246,7 @@ func (qs *Set) Stop() {
 func (qs *Set) flushSettles() {
 	var left []*Partition
 	for _, q := range append(qs.Queues(), qs.Backlogs()...) {
-		left = append(left, q.Partitions...)
+		left = append(left, q.Partitions()...)
 	}
 	for limit := time.Now().Add(settleTimeout); time.Now().Before(limit); time.Sleep(settlePollInterval) {
 		left = slices.DeleteFunc(left, (*Partition).flushSettles)
@@ -389,7 +389,7 @@ func (qs *Set) openQueues(records []*catalog.QueueRecord, old map[string]*Queue,
 		if changed {
 			q.storeSettings(&r.Settings, qs.level, qs.logs.MaxCommand())
 			qs.setQuota(r)
-			for _, p := range q.Partitions {
+			for _, p := range q.Partitions() {
 				p.resizeWindows()
 			}
 		}
@@ -422,7 +422,7 @@ func (qs *Set) applySettings(ctx context.Context, q *Queue) error {
 func (qs *Set) remove(q *Queue) error {
 	q.deleted.Store(true)
 	var errs []error
-	for _, p := range q.Partitions {
+	for _, p := range q.Partitions() {
 		qs.notifyLost(p.close())
 		if err := qs.logs.Remove(p.group); err != nil {
 			errs = append(errs, fmt.Errorf("queue %s: partition %d: %w", q.Name, p.Number, err))
@@ -482,7 +482,8 @@ const maxConcurrentOpens = 32
 
 // openQueue opens the logs of a queue.
 func (qs *Set) openQueue(r *catalog.QueueRecord) (*Queue, error) {
-	q := &Queue{Name: r.Name, ID: r.ID, Partitions: make([]*Partition, len(r.Groups)), set: qs, initialGroups: r.InitialGroups, record: r}
+	q := &Queue{Name: r.Name, ID: r.ID, set: qs, initialGroups: r.InitialGroups, record: r}
+	q.partitions.Store(new(make([]*Partition, len(r.Groups))))
 	q.holder = qs.findHolder(r)
 	q.storeSettings(&r.Settings, qs.level, qs.logs.MaxCommand())
 	qs.setQuota(r)
@@ -490,10 +491,10 @@ func (qs *Set) openQueue(r *catalog.QueueRecord) (*Queue, error) {
 	var running sync.WaitGroup
 	room := make(chan struct{}, maxConcurrentOpens)
 	for i, group := range r.Groups {
-		q.Partitions[i] = newPartition(qs, q, i, group)
-		q.Partitions[i].share.place.Store(r.Place(i))
+		q.Partitions()[i] = newPartition(qs, q, i, group)
+		q.Partitions()[i].share.place.Store(r.Place(i))
 	}
-	for i, p := range q.Partitions {
+	for i, p := range q.Partitions() {
 		room <- struct{}{}
 		running.Go(func() {
 			log, err := qs.logs.Open(p.group, p, replicationOf(&r.Settings), r.Place(i))
@@ -517,7 +518,7 @@ func (q *Queue) updatePlacement(r *catalog.QueueRecord) error {
 	}
 	q.record = r
 	var errs []error
-	for i, p := range q.Partitions {
+	for i, p := range q.Partitions() {
 		p.share.place.Store(r.Place(i))
 		if err := p.log.Set(replicationOf(&r.Settings), r.Place(i)); err != nil {
 			errs = append(errs, fmt.Errorf("queue %s: partition %d: %w", r.Name, i, err))
@@ -536,7 +537,7 @@ const maxLeaderWait = 3 * time.Second
 // A cluster node waits for at most maxLeaderWait, and not at all while it is starting. Any command
 // that is proposed to a partition later waits until that partition has a leader.
 func (qs *Set) configure(ctx context.Context, q *Queue) error {
-	answers := make(chan error, len(q.Partitions))
+	answers := make(chan error, len(q.Partitions()))
 	proposed := 0
 	var leaderless <-chan struct{}
 	if qs.peers != nil {
@@ -544,7 +545,7 @@ func (qs *Set) configure(ctx context.Context, q *Queue) error {
 		defer cancel()
 		leaderless = waiting.Done()
 	}
-	for _, p := range q.Partitions {
+	for _, p := range q.Partitions() {
 		if qs.peers == nil || qs.startedAt != 0 {
 			select {
 			case <-p.ready:
@@ -686,7 +687,7 @@ func (qs *Set) all() []*Queue {
 // partitions returns the partitions of all queues, sorted by queue name and partition number.
 func (qs *Set) partitions() (list []replicas.PartitionMachine) {
 	for _, q := range qs.all() {
-		for _, p := range q.Partitions {
+		for _, p := range q.Partitions() {
 			list = append(list, p)
 		}
 	}

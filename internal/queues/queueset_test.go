@@ -141,7 +141,7 @@ func TestLargestMessageFitsInLog(t *testing.T) {
 		t.Fatalf("messages of %d bytes, where the log takes %d", limit, takes)
 	}
 	m := &partition.Message{Payload: make([]byte, limit+1)}
-	q.Partitions[0].Store(m, time.Now().UnixMilli(), func(_ partition.AppendOutcome, err error) {
+	q.Partitions()[0].Store(m, time.Now().UnixMilli(), func(_ partition.AppendOutcome, err error) {
 		if !errors.Is(err, partition.ErrTooLarge) {
 			t.Errorf("a message that is too long: %v", err)
 		}
@@ -312,12 +312,12 @@ func TestDeletingGroupNotifiesMembers(t *testing.T) {
 	}
 	answers := make(chan error, 1)
 	// Put a message in flight.
-	q.Partitions[0].Store(&partition.Message{}, 0, func(partition.AppendOutcome, error) {})
+	q.Partitions()[0].Store(&partition.Message{}, 0, func(partition.AppendOutcome, error) {})
 	q.DeleteGroup("g", func(err error) { answers <- err })
 	if err := wait(t, "a refusal", answers); !errors.Is(err, partition.ErrGroupInUse) {
 		t.Errorf("deleting a group with a member: %v", err)
 	}
-	if err := q.Partitions[0].Propose(partition.AppendDeleteGroup(nil, "g"), r); err != nil {
+	if err := q.Partitions()[0].Propose(partition.AppendDeleteGroup(nil, "g"), r); err != nil {
 		t.Fatal(err)
 	}
 	r.until("the member hears of it", func() bool { return len(r.mu.lost) == 1 && r.mu.lost[0] == c })

@@ -78,7 +78,7 @@ func (qs *Set) FindRemainingSubscribers(queue string) catalog.Subscribers {
 
 // listGroups returns the consumer groups of q. It blocks while it queries a leader.
 func (q *Queue) listGroups() []catalog.ConsumerGroup {
-	return q.set.limitGroups(q.collectGroups((*Partition).LocalStatus, q.Partitions[0].Status().consumerGroups()))
+	return q.set.limitGroups(q.collectGroups((*Partition).LocalStatus, q.Partitions()[0].Status().consumerGroups()))
 }
 
 // limitGroups returns the first groups, as many as surely fit in a catalog command.

@@ -163,7 +163,7 @@ func chooseRedriveRoom(p *Partition, source *Queue) redriveRoom {
 	case !drops && (p.queue.IsOverflowing() || isNear(status.Depth, limits.MaxDepth) || isNear(status.PendingBytes, limits.MaxBytes)):
 		// The source may be full of messages that wait for room in p, so waiting would never end.
 		return beyondLimits
-	case drops || slices.ContainsFunc(source.Partitions[0].Status().Groups, func(g GroupStatus) bool { return g.Members > 0 }):
+	case drops || slices.ContainsFunc(source.Partitions()[0].Status().Groups, func(g GroupStatus) bool { return g.Members > 0 }):
 		return spareRoom // leave room for new messages
 	}
 	return allRoom
@@ -180,13 +180,13 @@ type offsetRange struct {
 func (q *Queue) deadLetterRanges(chosen []MessageID) (list []offsetRange, err error) {
 	if chosen == nil {
 		for i, s := range q.Status() {
-			list = append(list, offsetRange{q.Partitions[i], s.Start, s.End})
+			list = append(list, offsetRange{q.Partitions()[i], s.Start, s.End})
 		}
 		return list, nil
 	}
 	for _, l := range chosen {
-		if l.Partition >= 0 && l.Partition < len(q.Partitions) {
-			p := q.Partitions[l.Partition]
+		if l.Partition >= 0 && l.Partition < len(q.Partitions()) {
+			p := q.Partitions()[l.Partition]
 			k, _, err := p.Peek(l.Offset, 1, 1)
 			if err != nil {
 				return nil, err
@@ -216,7 +216,7 @@ func (p *Partition) redriveBatch(ctx context.Context, to *Queue, room redriveRoo
 	}
 	var done []uint64 // offsets of the dead letters to remove: redriven or already settled
 	moved := 0        // number of redriven dead letters in done
-	batches, groups := map[target]*pendingRedrive{}, to.Partitions[0].Status().Groups
+	batches, groups := map[target]*pendingRedrive{}, to.Partitions()[0].Status().Groups
 	for i := range list {
 		k := &list[i]
 		if k.Settled {
@@ -400,17 +400,17 @@ func (q *Queue) Discard(ctx context.Context, letters []MessageID) (count int, er
 	if err != nil {
 		return 0, err
 	}
-	offsets := make([][]uint64, len(q.Partitions))
+	offsets := make([][]uint64, len(q.Partitions()))
 	for _, r := range ranges {
 		offsets[r.p.Number] = append(offsets[r.p.Number], r.first)
 	}
 	for i, list := range offsets {
 		list = slices.Compact(slices.Sorted(slices.Values(list)))
-		if err := q.Partitions[i].remove(ctx, partition.AppendRemove, list); err != nil {
+		if err := q.Partitions()[i].remove(ctx, partition.AppendRemove, list); err != nil {
 			return count, err
 		}
 		if count += len(list); len(list) > 0 {
-			q.Partitions[i].set.o.Drops.Report(drop.Event{Reason: drop.QueuePurged, To: drop.Queue(q.Name), Topic: Prefix + q.Name, Count: len(list), Detail: "an operator discarded the dead letter"})
+			q.Partitions()[i].set.o.Drops.Report(drop.Event{Reason: drop.QueuePurged, To: drop.Queue(q.Name), Topic: Prefix + q.Name, Count: len(list), Detail: "an operator discarded the dead letter"})
 		}
 	}
 	return count, nil

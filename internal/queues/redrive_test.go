@@ -49,7 +49,7 @@ func (r *rig) redrive(name string, limit int) queues.RedriveResult {
 // kept returns the messages stored in q, ordered by partition and offset.
 func (r *rig) kept(q *queues.Queue) (all []queues.StoredMessage) {
 	r.t.Helper()
-	for _, p := range q.Partitions {
+	for _, p := range q.Partitions() {
 		for at := uint64(0); ; {
 			list, next, err := p.Peek(at, 3, 1<<20)
 			if err != nil {
@@ -201,7 +201,7 @@ func TestRedriveToTheGroupThatFailed(t *testing.T) {
 	join("b")
 	letters := r.Find([]byte("orders.dlq"))
 	var places []queues.MessageID
-	for _, p := range letters.Partitions {
+	for _, p := range letters.Partitions() {
 		if list, _, _ := p.Peek(0, 1, 1); len(list) > 0 {
 			places = append(places, queues.MessageID{Partition: p.Number, Offset: list[0].Offset})
 		}
@@ -290,7 +290,7 @@ func TestPeek(t *testing.T) {
 	}
 	r.restart()
 	q = r.use("orders")
-	p := q.Partitions[0]
+	p := q.Partitions()[0]
 	errs := make(chan error, 1)
 	q.Purge(func(uint64, error) { errs <- nil })
 	wait(t, "the purge", errs)

@@ -61,7 +61,7 @@ type RelocationBudget struct {
 func (qs *Set) Relocate(ctx context.Context, log *wal.Log, budget RelocationBudget) (hasCopied, hasMore bool, err error) {
 	var all []*Partition
 	for _, q := range qs.all() {
-		all = append(all, q.Partitions...)
+		all = append(all, q.Partitions()...)
 	}
 	// Partitions with little live data free the most for each byte copied.
 	live := map[*Partition]int64{}

@@ -177,7 +177,7 @@ func (p *Partition) remoteJoin(i int) {
 	// A consumer has one window for all partitions, so divide it among them. If each leader sent a
 	// full window, most messages would be returned for lack of room.
 	window := int64(max(0, s.consumer.Window()))
-	p.sendJoin(s, perPartitionLimit(window, len(p.queue.Partitions)))
+	p.sendJoin(s, perPartitionLimit(window, len(p.queue.Partitions())))
 }
 
 // sendJoin sends msgJoin. If that fails, the consumer registers again when the link is back.

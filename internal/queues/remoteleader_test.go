@@ -77,9 +77,9 @@ func nodes(t *testing.T) (leader, other *rig, q [2]*queues.Queue, back *wire, an
 		go w.run() // exits with the process, because test cleanup still sends messages
 	}
 	for i, w := range wires {
-		w.address(t, q[i].Partitions[0])
+		w.address(t, q[i].Partitions()[0])
 	}
-	q[1].Partitions[0].Lead(replog.Leadership{Node: 2, Term: 1})
+	q[1].Partitions()[0].Lead(replog.Leadership{Node: 2, Term: 1})
 	return rigs[0], rigs[1], q, wires[0], answers
 }
 
@@ -87,7 +87,7 @@ func nodes(t *testing.T) (leader, other *rig, q [2]*queues.Queue, back *wire, an
 // available.
 func TestRemoteBackPressurePreservesOrder(t *testing.T) {
 	leader, other, q, back, answers := nodes(t)
-	p := q[1].Partitions[0]
+	p := q[1].Partitions()[0]
 	offered, room := false, false
 	other.mu.verdict = func(*queues.Consumer, *partition.Delivery) partition.OfferResult {
 		if offered = true; room {
@@ -140,7 +140,7 @@ func TestConsumerReattachesDuringLeaderChange(t *testing.T) {
 	_, other, q, back, _, c := halfway(t)
 	c.Detach(true)
 	c.Attach()
-	q[1].Partitions[0].Lead(replog.Leadership{Node: 2, Term: 2})
+	q[1].Partitions()[0].Lead(replog.Leadership{Node: 2, Term: 2})
 	back.held.Unlock()
 	other.want("delivery", "a#1", "a#1", "b#1")
 }
@@ -151,7 +151,7 @@ func TestDetachedRemoteConsumerReceivesNoMessages(t *testing.T) {
 	leader, other, q, back, _, c := halfway(t)
 	back.held.Unlock()
 	c.Detach(true)
-	p := q[1].Partitions[0]
+	p := q[1].Partitions()[0]
 	c.NotifyRoom(p)
 	p.Wake()
 	other.settle(other.want("delivery", "a#1")[0], queues.Done)
@@ -171,7 +171,7 @@ func TestNewSettingsKeepRemoteBackPressure(t *testing.T) {
 	if err := leader.Alter(t.Context(), "orders", nil, s); err != nil {
 		t.Fatal(err)
 	}
-	q[0].Partitions[0].Pump(time.Now().UnixMilli(), leader)
+	q[0].Partitions()[0].Pump(time.Now().UnixMilli(), leader)
 	leader.consume(q[0], partition.GroupSpec{Name: "g"}, 10)
 	leader.want("delivery to somebody else", "b#1")
 	if n := answers.Load(); n != 2 {
@@ -201,11 +201,11 @@ func TestLeaderGuardsTheFilterOfAGroup(t *testing.T) {
 	leader, other, q, _, _ := nodes(t)
 	change := partition.AppendSetGroup(nil, &partition.GroupSpec{Name: "g", Filter: "eu/#"})
 	member := leader.consume(q[0], partition.GroupSpec{Name: "g"}, 1)
-	if err := q[0].Partitions[0].Admit(change, true); !errors.Is(err, partition.ErrFilter) {
+	if err := q[0].Partitions()[0].Admit(change, true); !errors.Is(err, partition.ErrFilter) {
 		t.Errorf("with a member: %v", err)
 	}
 	member.Detach(false)
-	if err := q[0].Partitions[0].Admit(change, true); err != nil {
+	if err := q[0].Partitions()[0].Admit(change, true); err != nil {
 		t.Errorf("without a member: %v", err)
 	}
 	c := queues.NewConsumer(q[1], "g", "eu/#", nil)
@@ -218,7 +218,7 @@ func TestLeaderGuardsTheFilterOfAGroup(t *testing.T) {
 // indefinitely.
 func TestRemoteMessageIsHeldWhileConsumerProgresses(t *testing.T) {
 	leader, other, q, _, answers := nodes(t)
-	p := q[1].Partitions[0]
+	p := q[1].Partitions()[0]
 	offered := false
 	other.mu.verdict = func(*queues.Consumer, *partition.Delivery) partition.OfferResult {
 		offered = true
@@ -270,8 +270,8 @@ func TestHeldMessageIsDiscardedAfterLeaseExpiry(t *testing.T) {
 	other.mu.Lock()
 	room = true
 	other.mu.Unlock()
-	c.NotifyRoom(q[1].Partitions[0])
-	q[1].Partitions[0].Wake()
+	c.NotifyRoom(q[1].Partitions()[0])
+	q[1].Partitions()[0].Wake()
 	other.until("it has the next one", func() bool { return len(other.mu.got) > 0 })
 	if m := other.mu.got[0]; m.payload == "a" && m.count == 1 {
 		t.Error("it has what had lapsed")

@@ -11,7 +11,7 @@ import (
 // settled. It reads every message that the queue has when it begins, and blocks meanwhile. After an
 // error, some messages may have been deleted.
 func (q *Queue) RemoveIf(ctx context.Context, match func(*partition.Message) bool) error {
-	for _, p := range q.Partitions {
+	for _, p := range q.Partitions() {
 		if err := p.removeIf(ctx, match); err != nil {
 			return err
 		}

@@ -10,7 +10,7 @@ import (
 // every message, and blocks until it has finished or ctx is done. After an error, the count may be
 // too low.
 func (q *Queue) CountPending(ctx context.Context, match func(*partition.Message) bool) (count int, err error) {
-	for _, p := range q.Partitions {
+	for _, p := range q.Partitions() {
 		began := p.set.clock.Now()
 		for from, more := uint64(0), true; more; {
 			if ctx.Err() != nil {

@@ -70,7 +70,7 @@ func TestFullQueueDoesNotDeferSettlements(t *testing.T) {
 		t.Fatal(err)
 	}
 	all := r.leased(q, 10)
-	q.Partitions[0].DeferSettles(time.Hour)
+	q.Partitions()[0].DeferSettles(time.Hour)
 	r.settle(all[0], queues.Done)
 	r.unsettled(q, "g", 9)
 }
@@ -79,7 +79,7 @@ func TestStoringMessagesFlushesSettlements(t *testing.T) {
 	r := newRig(t, nil)
 	q := r.use("orders")
 	all := r.leased(q, 2)
-	q.Partitions[0].DeferSettles(time.Hour)
+	q.Partitions()[0].DeferSettles(time.Hour)
 	r.settle(all[0], queues.Done)
 	r.store(q, "k", "m")
 	r.unsettled(q, "g", 2)
@@ -94,7 +94,7 @@ func behindSettles(t *testing.T, overflow string, held, batch int) (*queues.Queu
 	if err != nil {
 		t.Fatal(err)
 	}
-	all, p := r.leased(q, held), q.Partitions[0]
+	all, p := r.leased(q, held), q.Partitions()[0]
 	p.DeferSettles(time.Hour)
 	for _, g := range all[1:] {
 		p.Settle(g.token, queues.Done, time.Now().UnixMilli())

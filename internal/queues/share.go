@@ -94,7 +94,7 @@ func (qs *Set) findHolder(r *catalog.QueueRecord) *holder {
 
 // leaveHolder reverses findHolder for a deleted queue.
 func (qs *Set) leaveHolder(q *Queue) {
-	if q.holder.partitions.Add(-int64(len(q.Partitions))) == 0 {
+	if q.holder.partitions.Add(-int64(len(q.Partitions()))) == 0 {
 		delete(qs.holders, q.holder.owner)
 	}
 }
@@ -301,7 +301,7 @@ type ShareUse struct {
 // ShareUse returns the share of the queue's holder. ok is false if the queue has an explicit
 // max_bytes, or the disk is full.
 func (q *Queue) ShareUse() (u ShareUse, ok bool) {
-	h, room := q.holder, q.Partitions[0].measureRoom(q.set.clock.Now())
+	h, room := q.holder, q.Partitions()[0].measureRoom(q.set.clock.Now())
 	if !q.HasShare() || room.Free == 0 {
 		return u, false
 	}
@@ -311,7 +311,7 @@ func (q *Queue) ShareUse() (u ShareUse, ok bool) {
 		u.Size, free, u.IsMemory = memory, freeMemory, true
 	}
 	u.Share, u.Used = (u.Size+free)/2, fractionOfShare(u.Size, free)
-	if h.partitions.Load() > int64(len(q.Partitions)) {
+	if h.partitions.Load() > int64(len(q.Partitions())) {
 		u.Owner = h.owner
 	}
 	return u, true
@@ -323,7 +323,7 @@ func (q *Queue) DiskShare() int64 {
 	if !q.HasShare() {
 		return 0
 	}
-	size, free := q.holder.disk.Load(), q.Partitions[0].measureRoom(q.set.clock.Now()).findFree(q.holder)
+	size, free := q.holder.disk.Load(), q.Partitions()[0].measureRoom(q.set.clock.Now()).findFree(q.holder)
 	return max(size, (size+free)/2)
 }
 
@@ -334,7 +334,7 @@ func (q *Queue) HolderBytes() int64 { return q.holder.disk.Load() + q.holder.unm
 // checkpoint retains are counted. Each partition is taken to be as large as this one.
 func (p *Partition) CrowdsShare() bool {
 	q := p.queue
-	return q.HasShare() && p.LiveBytes()*int64(len(q.Partitions)) > p.measureRoom(p.set.clock.Now()).Free/2
+	return q.HasShare() && p.LiveBytes()*int64(len(q.Partitions())) > p.measureRoom(p.set.clock.Now()).Free/2
 }
 
 // ListShares returns the use of each share that is not empty, fullest first.
@@ -342,7 +342,7 @@ func (qs *Set) ListShares() (list []ShareUse) {
 	largest, sizes := map[*holder]*Queue{}, map[*holder]int64{}
 	for _, q := range qs.all() {
 		var size int64
-		for _, p := range q.Partitions {
+		for _, p := range q.Partitions() {
 			size += p.share.disk.Load()
 		}
 		if q.HasShare() && size > sizes[q.holder] {

@@ -40,8 +40,8 @@ type GroupStatus struct {
 
 // Status returns the status of every partition of the queue.
 func (q *Queue) Status() []PartitionStatus {
-	list := make([]PartitionStatus, len(q.Partitions))
-	for i, p := range q.Partitions {
+	list := make([]PartitionStatus, len(q.Partitions()))
+	for i, p := range q.Partitions() {
 		list[i] = p.Status()
 	}
 	return list
@@ -106,7 +106,7 @@ func (qs *Set) MemoryByTenant() map[tenant.ID]int64 {
 		if t == "" {
 			continue
 		}
-		for _, p := range q.Partitions {
+		for _, p := range q.Partitions() {
 			all[t] += p.memory()
 		}
 	}

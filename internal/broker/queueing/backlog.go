@@ -177,7 +177,7 @@ func (q *Queues) StoreInBacklog(name string, m *message.Message, isResent bool, 
 		return true
 	}
 	stored, _ := backlog.AppendBacklogMessage(nil, m)
-	backlog.Partitions[0].Store(&stored, q.o.Clock.Now(), func(_ partition.AppendOutcome, err error) { done(err == nil) })
+	backlog.Partitions()[0].Store(&stored, q.o.Clock.Now(), func(_ partition.AppendOutcome, err error) { done(err == nil) })
 	return true
 }
 

@@ -76,7 +76,7 @@ func (c *consumer) resize() {
 // the token is invalid.
 func (c *consumer) partition(token uint64) (*queues.Partition, partition.LeaseToken) {
 	n, t := queues.UnpackToken(token)
-	if parts := c.member.Queue.Partitions; t != 0 && n < len(parts) {
+	if parts := c.member.Queue.Partitions(); t != 0 && n < len(parts) {
 		return parts[n], t
 	}
 	return nil, 0

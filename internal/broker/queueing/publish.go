@@ -101,7 +101,7 @@ func (c *capturedMessage) Reserve() (release func()) {
 
 // partitionIn returns the partition of queue q in which the captured message belongs.
 func (c *capturedMessage) partitionIn(q *queues.Queue) *queues.Partition {
-	if c.m.Key != 0 || len(q.Partitions) == 1 {
+	if c.m.Key != 0 || len(q.Partitions()) == 1 {
 		return q.Partition(c.m.Key)
 	}
 	return q.Partition(q.KeyOf(c.messageFor(q)))

@@ -58,7 +58,7 @@ type batchKind struct {
 // derived from the queue's settings. hasOtherReceiver is that of capturedMessage.
 func (w *worker) store(q *queues.Queue, m *partition.Message, to broker.AckTarget, hasOtherReceiver bool) {
 	if m.QoS == 0 && q.IsBacklog() {
-		q.Partitions[0].DispatchTransient(m, w.Turn().Now())
+		q.Partitions()[0].DispatchTransient(m, w.Turn().Now())
 		w.Acknowledge(to, broker.PublishResult{})
 		return
 	}

@@ -61,7 +61,7 @@ func (w *worker) feed(g *clientConsumers) {
 	for len(g.blocked) > 0 && w.Ready(c) && c.Session().FreeLeaseWindow() > g.countReserved() && !g.isPaused() {
 		b := g.blocked[0]
 		g.blocked = g.blocked[1:]
-		b.cs.serving, b.cs.remainingQuota = b.p, max(minPartitionShare, messagesPerRound/len(b.p.Queue().Partitions))
+		b.cs.serving, b.cs.remainingQuota = b.p, max(minPartitionShare, messagesPerRound/len(b.p.Queue().Partitions()))
 		if g.reserved != nil {
 			b.cs.remainingQuota = c.Session().FreeLeaseWindow() - 1
 		}

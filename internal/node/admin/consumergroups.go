@@ -34,7 +34,7 @@ type Group struct {
 // describeGroups returns the groups of a queue, summed over its partitions and sorted by name.
 func (a *api) describeGroups(q *queues.Queue) []Group {
 	byName, oldest := map[string]*Group{}, map[string]int64{}
-	for _, p := range q.Partitions {
+	for _, p := range q.Partitions() {
 		for _, s := range p.Status().Groups {
 			g := byName[s.Name]
 			if g == nil {

@@ -82,10 +82,10 @@ func (a *api) peek(_ context.Context, in *struct {
 	if err != nil {
 		return page, err
 	}
-	if in.Partition >= len(q.Partitions) {
-		return page, Invalid("parameter partition: must be at most %d", len(q.Partitions)-1)
+	if in.Partition >= len(q.Partitions()) {
+		return page, Invalid("parameter partition: must be at most %d", len(q.Partitions())-1)
 	}
-	p := q.Partitions[in.Partition]
+	p := q.Partitions()[in.Partition]
 	list, next, err := p.Peek(uint64(in.Offset), in.Limit, pageBytes)
 	if err != nil {
 		return page, err

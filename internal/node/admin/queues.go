@@ -154,9 +154,9 @@ func (a *api) findQueue(name string) (*queues.Queue, error) {
 
 // queueSummary sums the status of a queue over its partitions.
 func (a *api) queueSummary(q *queues.Queue) Queue {
-	s := Queue{Name: q.Name, Partitions: len(q.Partitions), Paused: q.Settings().Paused, DiskShare: q.DiskShare()}
+	s := Queue{Name: q.Name, Partitions: len(q.Partitions()), Paused: q.Settings().Paused, DiskShare: q.DiskShare()}
 	oldest := int64(0)
-	for _, p := range q.Partitions {
+	for _, p := range q.Partitions() {
 		if p.LacksLeader() {
 			s.Leaderless++
 		}
@@ -183,7 +183,7 @@ func (a *api) queueSummary(q *queues.Queue) Queue {
 	}
 	s.Oldest = a.optionalDate(oldest)
 	if letters := a.Queues.Find([]byte(q.Name + catalog.DeadLetterSuffix)); letters != nil && !catalog.IsDeadLetterQueue(q.Name) {
-		for _, p := range letters.Partitions {
+		for _, p := range letters.Partitions() {
 			ps := p.Status()
 			s.DeadLetters += ps.Messages
 		}
@@ -321,7 +321,7 @@ func (a *api) tryQueueUpdate(ctx context.Context, name string, lay func(*catalog
 	if err := lay(&s); err != nil {
 		return out, err
 	}
-	if s.Partitions != len(q.Partitions) {
+	if s.Partitions != len(q.Partitions()) {
 		return out, catalog.ErrPartitions
 	}
 	if err := s.Check(); err != nil {
@@ -395,13 +395,13 @@ func (a *api) partitions(_ context.Context, in *struct {
 		return page, err
 	}
 	page.Items = []Partition{}
-	for n := in.After + 1; n < len(q.Partitions); n++ {
+	for n := in.After + 1; n < len(q.Partitions()); n++ {
 		if len(page.Items) == in.Limit {
 			page.Next = strconv.Itoa(n - 1)
 			break
 		}
-		s := q.Partitions[n].Status()
-		p := Partition{Partition: s.Partition, Leads: q.Partitions[n].Leads(), Leader: s.Leader, Start: s.Start, End: s.End, Depth: s.Depth, Bytes: s.Bytes, Dropped: s.Dropped}
+		s := q.Partitions()[n].Status()
+		p := Partition{Partition: s.Partition, Leads: q.Partitions()[n].Leads(), Leader: s.Leader, Start: s.Start, End: s.End, Depth: s.Depth, Bytes: s.Bytes, Dropped: s.Dropped}
 		if s.Leader != 0 {
 			p.LeaderName = a.Monitor.NodeName(s.Leader)
 		}

@@ -49,7 +49,7 @@ func (a *api) listSharedGroups(_ context.Context, in *struct {
 	page := Page[SharedGroup]{Items: make([]SharedGroup, 0, len(some.Items)), Next: some.Next}
 	var names []string
 	for _, q := range some.Items {
-		p, limits := q.Partitions[0], q.Settings()
+		p, limits := q.Partitions()[0], q.Settings()
 		s := p.Status()
 		g := SharedGroup{
 			Name: q.Name, Depth: s.Depth, Bytes: s.PendingBytes, MaxMessages: limits.MaxDepth, MaxBytes: int64(config.Or(limits.MaxBytes, 0)), DiskShare: q.DiskShare(),
@@ -93,7 +93,7 @@ func (a *api) deleteSharedGroup(ctx context.Context, in *struct{ Body SharedGrou
 	if err != nil {
 		return Purged{}, err
 	}
-	depth := q.Partitions[0].Status().Depth
+	depth := q.Partitions()[0].Status().Depth
 	callerFromContext(ctx).addAuditField("messages", depth)
 	return Purged{depth}, a.Queues.DeleteUnusedBacklog(ctx, q)
 }

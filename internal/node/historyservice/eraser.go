@@ -73,7 +73,7 @@ func (e *Eraser) RedactBackup(image *wal.BackupImage) error {
 		marks = []history.DeletionMark{{All: true, Until: math.MaxInt64}}
 	}
 	if q != nil && len(marks) > 0 {
-		image.Redact(q.Partitions[0].RaftGroup(), newRedactor(marks))
+		image.Redact(q.Partitions()[0].RaftGroup(), newRedactor(marks))
 	}
 	return err
 }
@@ -126,7 +126,7 @@ func (e *Eraser) updateMarks() bool {
 		e.o.Logger.Error("failed to read the list of deleted history messages", "error", err)
 		return false
 	}
-	e.erasure = e.o.Log.NewErasure(q.Partitions[0].RaftGroup(), newRedactor(marks))
+	e.erasure = e.o.Log.NewErasure(q.Partitions()[0].RaftGroup(), newRedactor(marks))
 	e.settled, e.warned = time.Now().Add(obsoleteAfter), false
 	erased, _ := e.o.Dir.Read(datadir.ErasedFile) // without the file, the erasure is repeated
 	return erased != e.checksum()
@@ -165,7 +165,7 @@ func (e *Eraser) purgeIfDisabled(ctx context.Context) bool {
 	// covers all of it. An empty log alone is not enough, because blocks that retention has dropped
 	// can still be on disk. The error from decoding the marks is ignored here, because updateMarks
 	// reports it.
-	local := q.Partitions[0].LocalStatus()
+	local := q.Partitions()[0].LocalStatus()
 	marks, _ := decodeDeletionMarks(e.o.Replicas.Document(catalog.HistoryDeletions))
 	if local.End == 0 || local.Messages == 0 && slices.ContainsFunc(marks, func(m history.DeletionMark) bool { return m.End >= local.End }) {
 		return true
@@ -175,7 +175,7 @@ func (e *Eraser) purgeIfDisabled(ctx context.Context) bool {
 	mark := history.DeletionMark{Filter: "#", All: true, End: local.End, Until: e.o.Queues.Clock().Now() + 1}
 	err := addDeletionMark(ctx, e.o.Replicas, mark, func(history.DeletionMark) bool { return true })
 	if err == nil {
-		err = q.Partitions[0].DropBefore(ctx, math.MaxUint64)
+		err = q.Partitions()[0].DropBefore(ctx, math.MaxUint64)
 	}
 	if err == nil {
 		e.o.Logger.Info("message history is disabled, so its messages were deleted")

@@ -79,7 +79,7 @@ func Open(o Options) *History {
 	if !h.Enabled || q == nil {
 		return nil
 	}
-	log, node := q.Partitions[0], uint16(o.Member.ID().Node)
+	log, node := q.Partitions()[0], uint16(o.Member.ID().Node)
 	p := &History{
 		partition: log, queues: o.Queues, replicas: o.Replicas, member: o.Member, broker: o.Broker, routing: o.Routing, config: h, log: o.Log,
 		archive: history.NewArchive(Blocks(log)), topics: history.NewTopicIndex(Blocks(log)),

@@ -217,7 +217,7 @@ func (a *alarms) checkQueues(p *Sources, s *metrics.Sample, now int64, troubles 
 		q := p.Store.Queues.Find([]byte(group[0]))
 		// Only a node that leads one of the queue's partitions knows how many members the consumer
 		// group has. Other nodes must not raise the alarm.
-		leads := q != nil && slices.ContainsFunc(q.Partitions, (*queues.Partition).Leads)
+		leads := q != nil && slices.ContainsFunc(q.Partitions(), (*queues.Partition).Leads)
 		if lag := s.GroupLag[group]; members == 0 && lag > 0 && leads && !catalog.IsDeadLetterQueue(group[0]) {
 			a.add("no_members", "warning", group[0], "%s", describeNoMembers(group[1], lag))
 		}

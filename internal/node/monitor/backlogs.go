@@ -14,7 +14,7 @@ import (
 func (m *Monitor) sampleBacklogs(s *metrics.Sample) {
 	var all []queueSample
 	for _, q := range m.sources.Store.Queues.Backlogs() {
-		p := q.Partitions[0]
+		p := q.Partitions()[0]
 		status := p.LocalStatus()
 		s.QueueDepth, s.QueueBytes = s.QueueDepth+status.Depth, s.QueueBytes+status.PendingBytes
 		if p.Leads() {
@@ -45,10 +45,10 @@ func (a *alarms) checkBacklogs(p *Sources) {
 		}
 	}
 	for _, q := range p.Store.Queues.Backlogs() {
-		if !q.Partitions[0].Leads() {
+		if !q.Partitions()[0].Leads() {
 			continue
 		}
-		s := q.Partitions[0].LocalStatus()
+		s := q.Partitions()[0].LocalStatus()
 		isServed := slices.ContainsFunc(s.Groups, func(g queues.GroupStatus) bool { return g.Members > g.Suspended })
 		switch expiry := p.Store.Queues.BacklogExpiry(q.Name); {
 		case s.Depth == 0:

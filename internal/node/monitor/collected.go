@@ -52,8 +52,8 @@ func (m *Monitor) Measurement() *Measurement {
 	all := m.sources.Store.Queues.Queues()
 	slices.SortStableFunc(all, func(a, b *queues.Queue) int { return chartRank(a.Name) - chartRank(b.Name) })
 	for _, q := range all[:min(len(all), MaxChartedQueues)] {
-		c := QueueCounters{Partitions: len(q.Partitions), Received: received[q.Name]}
-		for _, p := range q.Partitions {
+		c := QueueCounters{Partitions: len(q.Partitions()), Received: received[q.Name]}
+		for _, p := range q.Partitions() {
 			if s := p.LocalStatus(); s.Leads {
 				c.Led = c.Led + 1
 				c.Depth = c.Depth + s.Depth

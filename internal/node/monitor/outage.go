@@ -83,7 +83,7 @@ func (s *Sources) beginOutage(a *Alarm) *Outage {
 // countQueueDrops returns the messages that the local replicas of a queue have dropped.
 func (s *Sources) countQueueDrops(name string) (n uint64) {
 	if q := s.Store.Queues.Find([]byte(name)); q != nil {
-		for _, p := range q.Partitions {
+		for _, p := range q.Partitions() {
 			n += p.LocalStatus().Dropped
 		}
 	}

@@ -24,14 +24,14 @@ func (a *alarms) checkQueueLimits(p *Sources, now int64) {
 	}
 	var uses []holderUse
 	for _, q := range append(all.Queues(), all.Backlogs()...) {
-		if q.IsBacklog() && !q.Partitions[0].Leads() {
+		if q.IsBacklog() && !q.Partitions()[0].Leads() {
 			continue
 		}
 		w := queueLimits{q: q, now: now}
 		if u, ok := shares[q]; ok {
 			w.considerShare(u)
 		}
-		for _, part := range q.Partitions {
+		for _, part := range q.Partitions() {
 			w.considerSettings(part.LocalStatus())
 		}
 		if w.unmatched > w.depth {
@@ -119,7 +119,7 @@ func (w *queueLimits) considerUnmatched() {
 // considerSettings considers the explicit limits of one partition.
 func (w *queueLimits) considerSettings(s queues.PartitionStatus) {
 	settings := w.q.Settings()
-	parts := float64(len(w.q.Partitions))
+	parts := float64(len(w.q.Partitions()))
 	w.depth, w.unmatched = w.depth+s.Depth, w.unmatched+s.Unmatched
 	w.storedBytes += s.PendingBytes + s.UnmatchedBytes
 	// A log is always at its limits, so only the messages that a reader still needs count.
@@ -206,7 +206,7 @@ func (w *queueLimits) describe() holderUse {
 		name, h.Advice = "the connector's backlog", `check the connector with "millrace connector list"`
 	case w.q.Settings().Retention == "log" && w.q.HasShare():
 		h.Advice = "set max_age or max_bytes, so that the log drops old messages"
-	case !w.hasConsumers && w.q.Partitions[0].Leads():
+	case !w.hasConsumers && w.q.Partitions()[0].Leads():
 		h.Advice = "no consumers are connected"
 	case w.idleGroup != "":
 		h.Advice = fmt.Sprintf(`consumer group %s has no members; connect one, or delete the group with "millrace queue groups --delete"`, w.idleGroup)

@@ -49,8 +49,8 @@ func (m *Monitor) sampleQueues(s *metrics.Sample) {
 	for _, q := range m.sources.Store.Queues.Queues() {
 		s.Queues++
 		x := queueSample{queue: q.Name}
-		list := make([]queues.PartitionStatus, len(q.Partitions))
-		for i, p := range q.Partitions {
+		list := make([]queues.PartitionStatus, len(q.Partitions()))
+		for i, p := range q.Partitions() {
 			list[i] = p.LocalStatus()
 		}
 		for _, p := range list {

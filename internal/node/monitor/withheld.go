@@ -36,7 +36,7 @@ func (a *alarms) checkWithheld(p *Sources) {
 // findMostWithheld returns the group of q with the most withheld messages, and their number.
 func findMostWithheld(q *queues.Queue) (group string, messages uint64) {
 	counts := map[string]uint64{}
-	for _, p := range q.Partitions {
+	for _, p := range q.Partitions() {
 		if !p.Leads() {
 			continue
 		}

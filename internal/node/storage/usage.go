@@ -116,7 +116,7 @@ func (s *Storage) measureQueues() []UsageItem {
 	items := make([]UsageItem, len(all))
 	for n, q := range all {
 		items[n] = classifyQueue(q.Name)
-		for _, p := range q.Partitions {
+		for _, p := range q.Partitions() {
 			items[n].Bytes += p.LiveBytes()
 		}
 	}
