@@ -51,6 +51,7 @@ type Option func(*options)
 type options struct {
 	smallTurns bool          // see WithSmallTurns
 	inputCost  time.Duration // see WithInputCost
+	spreadFrom int64         // see WithSpreadFrom
 	obstacle   error         // unless nil, the reason why the node must not load its sessions
 
 	access     broker.Access
@@ -114,6 +115,12 @@ func WithNetworkAndClock(n mesh.Network, c clock.TimeSource) Option {
 // Sessions then also read only a few messages ahead.
 func WithSmallTurns() Option {
 	return func(o *options) { o.smallTurns = true }
+}
+
+// WithSpreadFrom is an option for simulations, whose backlogs are never busy. It sets
+// queues.Options.SpreadFrom.
+func WithSpreadFrom(bytesPerSecond int64) Option {
+	return func(o *options) { o.spreadFrom = bytesPerSecond }
 }
 
 // WithInputCost is an option for simulations, in which work otherwise takes no time. It sets
@@ -400,7 +407,7 @@ func (n *Node) storageOptions(cfg *config.Config, o *options) *storage.Options {
 		budget = func() int64 { return replicas.NoRetainedBudget }
 	}
 	return &storage.Options{
-		Pacer: n.pacer, MemoryLimit: n.memory, RetainedBudget: budget, Lag: n.broker.Overload.LocalLag,
+		Pacer: n.pacer, MemoryLimit: n.memory, RetainedBudget: budget, Lag: n.broker.Overload.LocalLag, SpreadFrom: o.spreadFrom,
 		Options: membership.Options{
 			Config: cfg, Log: n.log, Clock: n.poller.Clock(), Network: o.network, Step: n.starting.setStep, Halt: n.starting.halt, AwaitDisconnected: n.awaitDisconnected,
 			HasSettings: len(n.own.Load().Settings) > 0,

@@ -206,7 +206,7 @@ func (qs *Set) endBacklogs() {
 			b.mu.Unlock()
 		case <-tick.C:
 			for _, r := range qs.o.Replicas.Table().Backlogs() {
-				if q := qs.find(r.Name); q != nil && q.Partitions()[0].needsReview(r) {
+				if q := qs.find(r.Name); q != nil && q.needsReview(r) {
 					names = append(names, r.Name)
 				}
 			}
@@ -220,9 +220,16 @@ func (qs *Set) endBacklogs() {
 	}
 }
 
-// needsReview reports whether this node leads the backlog of r and must review it. A review is
-// needed if the backlog is abandoned, has no connected member, or has messages that no connected
-// member may receive.
+// needsReview reports whether this node must review the backlog of r. The leader of the first
+// partition does if the backlog is abandoned or has no connected member, and any leader if it has
+// messages that no connected member may receive.
+func (q *Queue) needsReview(r *catalog.QueueRecord) (needs bool) {
+	for _, p := range q.Partitions() {
+		needs = p.needsReview(r) || needs
+	}
+	return needs
+}
+
 func (p *Partition) needsReview(r *catalog.QueueRecord) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -234,7 +241,7 @@ func (p *Partition) needsReview(r *catalog.QueueRecord) bool {
 	if s.Unwanted == 0 {
 		p.mu.unwantedSince = 0
 	}
-	return r.AbandonedAt != 0 || s.Members == 0 || s.Unwanted > 0
+	return p.Number == 0 && (r.AbandonedAt != 0 || s.Members == 0) || s.Unwanted > 0
 }
 
 // reviewBacklogs ends those of the named backlogs that have had no subscriber for their expiry, and
@@ -266,7 +273,9 @@ func (qs *Set) reviewBacklogs(ctx context.Context, names []string) {
 			}
 			changing.Go(func() { qs.commitReview(ctx, name, change, expiry) })
 		} else if q := qs.find(name); q != nil && counts[i] > 0 && !holdsDeadLetters(name) {
-			q.Partitions()[0].dropUnwanted(counts[i], expiry)
+			for _, p := range q.Partitions() {
+				p.dropUnwanted(counts[i], expiry)
+			}
 		}
 	}
 }
@@ -277,7 +286,7 @@ func (qs *Set) commitReview(ctx context.Context, name string, change *catalog.Ch
 	var depth uint64
 	// An expiry of 0 asks for the messages to end with the last subscription.
 	if q, end := qs.find(name), change.EndBacklog; q != nil && end != nil && end.AbandonedAt == 0 && expiry != 0 {
-		depth = q.Partitions()[0].Status().Depth
+		depth = q.Total((*Partition).Status).Depth
 	}
 	if qs.o.Replicas.ChangeAndAwait(ctx, change) == nil && depth > 0 {
 		qs.o.Drops.RecordLoss(drop.Loss{Holder: name, Count: depth, Cause: "the backlog was deleted, because the group had no subscriber; see limits.group_backlog_expiry"})
@@ -440,30 +449,30 @@ func (qs *Set) findBacklogByID(id uint64) (q *Queue, hasEnded bool) {
 	return nil, id < table.NextID && !slices.ContainsFunc(table.Backlogs(), func(r *catalog.QueueRecord) bool { return r.ID == id })
 }
 
-// Unclaim appends the message m of a claim that was won to its backlog again. It calls done on any
-// goroutine. isKept is true if m stays with the claimant instead, because the backlog has ended,
-// the claim is final, or the backlog has no record of the claim any more. Unclaim retries like
-// Claim. It works on a low disk too, because the claimant cannot consume until it has finished.
-func (qs *Set) Unclaim(id, offset, claimant uint64, m *message.Message, done func(isKept bool)) {
+// Unclaim appends the message m of a claim that was won to its partition again. It calls done on
+// any goroutine. isKept is true if m stays with the claimant instead, because the backlog has
+// ended, the claim is final, or the backlog has no record of the claim any more. Unclaim retries
+// like Claim. It works on a low disk too, because the claimant cannot consume until then.
+func (qs *Set) Unclaim(id, position, claimant uint64, m *message.Message, done func(isKept bool)) {
 	retry := func() {
 		if qs.stopping.Err() == nil {
-			time.AfterFunc(retryPause*time.Millisecond, func() { qs.Unclaim(id, offset, claimant, m, done) })
+			time.AfterFunc(retryPause*time.Millisecond, func() { qs.Unclaim(id, position, claimant, m, done) })
 		}
 	}
-	switch q, hasEnded := qs.findBacklogByID(id); {
+	switch p, offset, hasEnded := qs.findPosition(id, position); {
 	case hasEnded:
 		done(true)
-	case q == nil:
+	case p == nil:
 		retry()
 	default:
-		stored, _ := q.AppendBacklogMessage(nil, m)
+		stored, _ := p.queue.AppendBacklogMessage(nil, m)
 		var b partition.Batch
-		b.Begin(nil, q.limits.Load(), qs.clock.Now())
+		p.Begin(&b, nil, qs.clock.Now())
 		if b.AddReturned(&stored, offset, claimant) != nil {
 			done(true)
 			return
 		}
-		proposeOne(q.Partitions()[0].ProposeAdmitted, &b, func(o partition.AppendOutcome, err error) {
+		proposeOne(p.ProposeAdmitted, &b, func(o partition.AppendOutcome, err error) {
 			if err != nil || o.Status == partition.Full {
 				retry()
 			} else {
@@ -478,19 +487,24 @@ func (qs *Set) Unclaim(id, offset, claimant uint64, m *message.Message, done fun
 // m need not stay valid.
 func (qs *Set) MoveToBacklog(q *Queue, m *message.Message, done func(isStored bool)) {
 	stored, _ := q.AppendBacklogMessage(nil, m)
-	stored.Topic, stored.Payload = slices.Clone(m.Topic), slices.Clone(m.Payload)
+	stored = stored.Clone()
 	stored.Dedup = partition.DedupOf([]byte(rand.Text()))
-	var attempt func()
-	attempt = func() {
-		q.Partitions()[0].Store(&stored, qs.clock.Now(), func(o partition.AppendOutcome, err error) {
-			if isStored := err == nil && o.Status != partition.Full; isStored || q.IsDeleted() || qs.stopping.Err() != nil {
-				done(isStored)
-			} else {
-				time.AfterFunc(retryPause*time.Millisecond, attempt)
-			}
-		})
+	var conclude func(int, partition.AppendOutcome, error)
+	conclude = func(layout int, o partition.AppendOutcome, err error) {
+		if isStored := err == nil && o.Status != partition.Full; isStored || q.IsDeleted() || qs.stopping.Err() != nil {
+			done(isStored)
+		} else {
+			time.AfterFunc(retryPause*time.Millisecond, func() { q.storeFollowing(layout, &stored, conclude) })
+		}
 	}
-	attempt()
+	q.storeFollowing(q.NewestLayout(), &stored, conclude)
+}
+
+// StoreOnce is like MoveToBacklog for a message that its publisher would resend, and does not
+// retry.
+func (q *Queue) StoreOnce(m *message.Message, done func(isStored bool)) {
+	stored, _ := q.AppendBacklogMessage(nil, m)
+	q.storeFollowing(q.NewestLayout(), new(stored.Clone()), func(_ int, _ partition.AppendOutcome, err error) { done(err == nil) })
 }
 
 // AppendBacklogMessage converts m to the form that a backlog stores, and returns that form and the

@@ -25,27 +25,27 @@ type claimOrder struct {
 // pendingClaims holds the claims of one backlog.
 type pendingClaims struct {
 	list      []*pendingClaim          // oldest first
-	undecided map[uint64]*pendingClaim // the latest claim for each offset, until it is decided
+	undecided map[uint64]*pendingClaim // the latest claim for each position, until decided
 }
 
 type pendingClaim struct {
-	backlog, offset, claimant uint64
-	isFinal                   bool
-	done                      func(isWon bool)
+	backlog, position, claimant uint64
+	isFinal                     bool
+	done                        func(isWon bool)
 
 	// These fields are guarded by claimOrder.mu.
 	isDecided, isWon bool
 	next             *pendingClaim // a claim of the same message that waits for this one
 }
 
-// Claim settles a message of the backlog with the given ID for a claimant, and calls done with
-// whether no other claimant has come first. It retries until it knows that, or the Set stops. After
-// a final claim, Unclaim leaves the message with its claimant.
+// Claim settles the message at a Partition.Position of the backlog with the given ID for a
+// claimant, and calls done with whether no other claimant has come first. It retries until it knows
+// that, or the Set stops. After a final claim, Unclaim leaves the message with its claimant.
 //
 // For each backlog, done is called in the order of the calls of Claim. It runs on any goroutine,
 // and must not block or use the Set.
-func (qs *Set) Claim(id, offset, claimant uint64, isFinal bool, done func(isWon bool)) {
-	c := &pendingClaim{backlog: id, offset: offset, claimant: claimant, isFinal: isFinal, done: done}
+func (qs *Set) Claim(id, position, claimant uint64, isFinal bool, done func(isWon bool)) {
+	c := &pendingClaim{backlog: id, position: position, claimant: claimant, isFinal: isFinal, done: done}
 	if isDeferred := qs.backlogs.claims.add(c); !isDeferred {
 		qs.proposeClaim(c)
 	}
@@ -57,7 +57,7 @@ func (qs *Set) proposeClaim(c *pendingClaim) {
 			qs.proposeClaim(next)
 		}
 	}
-	q, hasEnded := qs.findBacklogByID(c.backlog)
+	p, offset, hasEnded := qs.findPosition(c.backlog, c.position)
 	if hasEnded {
 		decide(true)
 		return
@@ -70,8 +70,8 @@ func (qs *Set) proposeClaim(c *pendingClaim) {
 		}
 	})
 	err := replog.ErrNotLeader // causes a retry if the backlog is not open here yet
-	if q != nil {
-		err = q.Partitions()[0].log.Propose(partition.AppendClaim(nil, qs.clock.Now(), c.offset, c.claimant, c.isFinal), true, finish)
+	if p != nil {
+		err = p.log.Propose(partition.AppendClaim(nil, qs.clock.Now(), offset, c.claimant, c.isFinal), true, finish)
 	}
 	if err != nil {
 		finish(replog.Outcome{Err: err})
@@ -91,8 +91,8 @@ func (o *claimOrder) add(c *pendingClaim) (isDeferred bool) {
 		o.byBacklog[c.backlog] = claims
 	}
 	claims.list = append(claims.list, c)
-	previous := claims.undecided[c.offset]
-	if claims.undecided[c.offset] = c; previous != nil {
+	previous := claims.undecided[c.position]
+	if claims.undecided[c.position] = c; previous != nil {
 		previous.next = c
 	}
 	return previous != nil
@@ -106,7 +106,7 @@ func (o *claimOrder) decide(c *pendingClaim, isWon bool) (next *pendingClaim) {
 	c.isDecided, c.isWon = true, isWon
 	claims := o.byBacklog[c.backlog]
 	if c.next == nil {
-		delete(claims.undecided, c.offset)
+		delete(claims.undecided, c.position)
 	}
 	for len(claims.list) > 0 && claims.list[0].isDecided {
 		oldest := claims.list[0]

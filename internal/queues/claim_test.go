@@ -11,7 +11,7 @@ func TestClaimResultsAreReportedInOrder(t *testing.T) {
 	var order claimOrder
 	var reported []string
 	add := func(offset uint64, wantsDeferral bool) *pendingClaim {
-		c := &pendingClaim{offset: offset, done: func(isWon bool) { reported = append(reported, fmt.Sprint(offset, " ", isWon)) }}
+		c := &pendingClaim{position: offset, done: func(isWon bool) { reported = append(reported, fmt.Sprint(offset, " ", isWon)) }}
 		if isDeferred := order.add(c); isDeferred != wantsDeferral {
 			t.Fatalf("offset %d: deferred is %v", offset, isDeferred)
 		}

@@ -28,7 +28,8 @@ type Consumer struct {
 
 	state subscriptionState // guarded by the mutex of subscriberCounts
 
-	mu sync.Mutex // guards slots; lock it before a partition
+	mu         sync.Mutex // guards the fields below; lock it before a partition
+	isAttached bool       // Attach was called after the last Detach
 	// slots holds, by partition number, the consumer's index in that partition's list of consumers,
 	// or -1 if it is not attached.
 	slots []int
@@ -95,20 +96,43 @@ func (c *Consumer) Attach() (complete bool) {
 	if !c.subscribed.Load() {
 		return false
 	}
-	parts := c.Queue.Partitions()
-	if c.slots == nil {
-		c.slots = make([]int, len(parts))
-		for i := range c.slots {
-			c.slots[i] = -1
-		}
-	}
+	c.isAttached = true
+	return c.attachFrom(0)
+}
+
+// attachToAdded attaches an attached consumer to the partitions that its backlog has got since. Its
+// result is like that of Attach.
+func (c *Consumer) attachToAdded() (complete bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return !c.isAttached || c.attachFrom(len(c.slots))
+}
+
+// attachFrom attaches the consumer to the partitions from a number on. The caller must hold c.mu.
+func (c *Consumer) attachFrom(first int) (complete bool) {
 	complete = true
-	for i, p := range parts {
+	// Queue.grow finds the consumer only once it is in the first partition, so read the list anew.
+	for i := first; i < len(c.Queue.Partitions()); i++ {
+		if i == len(c.slots) {
+			c.slots = append(c.slots, -1)
+		}
 		var ok bool
-		c.slots[i], ok = p.attach(c, c.slots[i])
+		c.slots[i], ok = c.Queue.Partitions()[i].attach(c, c.slots[i])
 		complete = complete && ok
 	}
 	return complete
+}
+
+// localConsumers returns the partition's consumers on this node.
+func (p *Partition) localConsumers() (list []*Consumer) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for i := range p.mu.slots {
+		if s := &p.mu.slots[i]; s.consumer != nil && !s.isRemote() {
+			list = append(list, s.consumer)
+		}
+	}
+	return list
 }
 
 // Detach stops delivery to the consumer. If keep is false, its unsettled messages are released for
@@ -120,8 +144,9 @@ func (c *Consumer) Detach(keep bool) {
 	if !keep {
 		defer c.Unsubscribe()
 	}
-	for i, p := range c.Queue.Partitions() {
-		if c.slots != nil && c.slots[i] >= 0 && p.detach(c.slots[i], keep) {
+	c.isAttached = false
+	for i, slot := range c.slots {
+		if slot >= 0 && c.Queue.Partitions()[i].detach(slot, keep) {
 			c.slots[i] = -1
 		}
 	}
@@ -133,7 +158,7 @@ func (c *Consumer) Detach(keep bool) {
 func (c *Consumer) NotifyRoom(p *Partition) (isRequested bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.slots == nil || c.slots[p.Number] < 0 {
+	if p.Number >= len(c.slots) || c.slots[p.Number] < 0 {
 		return false
 	}
 	p.mu.Lock()

@@ -16,7 +16,7 @@ func (p *Partition) InitialCommands() [][]byte {
 	if configured {
 		return nil
 	}
-	return append(commands, partition.AppendConfigure(nil, p.queue.limits.Load()))
+	return append(commands, partition.AppendConfigure(nil, new(p.wantedSettings())))
 }
 
 // inheritGroups returns commands that create the consumer groups of the queue's other partitions

@@ -38,9 +38,10 @@ type Partition struct {
 	// space is low. A node without a replica has no other way to detect that condition.
 	hasRefusedLetter atomic.Bool
 
-	admission  admission
-	share      partitionShare
-	lostBirths lostBirths
+	recentStatus recentStatus
+	admission    admission
+	share        partitionShare
+	lostBirths   lostBirths
 
 	mu struct {
 		sync.Mutex
@@ -65,6 +66,7 @@ type Partition struct {
 		used           int   // number of attached consumers
 		transient      transientMessages
 		flow           deliveryFlow
+		spread         spreadState
 		tail           tailCache
 		read           readCache
 
@@ -158,6 +160,9 @@ func (p *Partition) Apply(entries []replog.Entry) error {
 				c.Result.Detail = new(r)
 			}
 			if _, end := m.Offsets(); end != had {
+				if p.mu.dispatcher != nil && p.set.peers != nil && p.queue.IsBacklog() {
+					p.noteLoad(end-had, len(c.Data))
+				}
 				had = end
 				// Cache only on a leader that has consumers.
 				if p.mu.used > 0 && p.mu.dispatcher != nil {
@@ -268,7 +273,7 @@ func (p *Partition) Lead(l replog.Leadership) {
 		p.mu.dispatcher = partition.NewDispatcher(p.mu.machine, (*partitionBatchSource)(p), (*partitionDispatchSink)(p))
 		p.mu.dispatcher.LimitDeadLetters(p.hasLetterRoom)
 		p.tenure.Store(p.mu.epoch + 1)
-		if has := p.mu.machine.Settings(); p.set.peers != nil && has != (partition.Settings{}) && has != *p.queue.limits.Load() {
+		if has := p.mu.machine.Settings(); p.set.peers != nil && has != (partition.Settings{}) && has != p.wantedSettings() {
 			p.queue.isOutdated.Store(true)
 			wake.Signal(p.set.outdated)
 		}
@@ -469,6 +474,7 @@ func (p *Partition) Pump(now int64, out DeliverySink) (more bool) {
 		return false
 	}
 	p.mu.remotes.resumeStalled(p)
+	p.awaitOlderLayouts()
 	p.mu.out = out
 	d.SetLag(p.set.clock.Lag())
 	more, err := d.Pump(now)

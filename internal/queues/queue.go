@@ -24,7 +24,8 @@ type Queue struct {
 	initialGroups []catalog.ConsumerGroup
 
 	partitions    atomic.Pointer[[]*Partition]
-	record        *catalog.QueueRecord // latest catalog record; accessed only by reconcile
+	layouts       atomic.Pointer[layoutState] // of a backlog; stored after their partitions
+	record        *catalog.QueueRecord        // latest catalog record; accessed only by reconcile
 	hasTenantData atomic.Bool
 	disk          atomic.Int64 // the sum of partitionShare.disk
 	settings      atomic.Pointer[catalog.QueueSettings]
@@ -53,7 +54,8 @@ type Queue struct {
 	key         atomic.Pointer[config.PartitionKey]
 }
 
-// Partitions returns the partitions, by number. The caller must not modify the slice.
+// Partitions returns the partitions, by number. Only a backlog gets further ones. The caller must
+// not modify the slice.
 func (q *Queue) Partitions() []*Partition { return *q.partitions.Load() }
 
 // storeSettings replaces the queue's settings. It caps the message size so that a message fits in a
@@ -150,6 +152,14 @@ func (q *Queue) Partition(key partition.KeyHash) *Partition {
 	}
 	run := uint64(min(max(n/spreadPer, 1), spreadRun))
 	return q.Partitions()[q.roundRobin.Add(1)/run%uint64(n)]
+}
+
+// PartitionOf returns the partition for a new message in its stored form.
+func (q *Queue) PartitionOf(m *partition.Message) *Partition {
+	if q.IsBacklog() {
+		return q.Place(q.NewestLayout(), m)
+	}
+	return q.Partition(m.PartitionKey())
 }
 
 // Publish stores one message and waits until it is as durable as the queue's settings require. The

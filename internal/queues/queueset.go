@@ -64,6 +64,9 @@ type Options struct {
 	SetQuota func(group uint64, bytes int64)
 	// WAL is the node's write-ahead log. If it is nil, dead letters never use the disk reserve.
 	WAL *wal.Log
+	// SpreadFrom is the load, in bytes per second, from which a partition of a backlog counts as
+	// busy. 0 means defaultSpreadFrom.
+	SpreadFrom int64
 	// LeaderWaitTimeout limits how long the Set waits for the partitions of new queues to elect
 	// leaders after a catalog change. Queues that time out are retried later. 0 means one minute.
 	LeaderWaitTimeout time.Duration
@@ -138,7 +141,7 @@ var ErrStopped = errors.New("queue: stopped")
 // even if Open returns an error.
 func Open(ctx context.Context, o Options) (*Set, error) {
 	o.Memory = cmp.Or(o.Memory, 64<<20)
-	o.Readers = cmp.Or(o.Readers, 4)
+	o.Readers, o.SpreadFrom = cmp.Or(o.Readers, 4), cmp.Or(o.SpreadFrom, defaultSpreadFrom)
 	o.LeaderWaitTimeout = cmp.Or(o.LeaderWaitTimeout, time.Minute)
 	if o.Clock == nil {
 		o.Clock = clock.New(clock.System())
@@ -373,7 +376,7 @@ func (qs *Set) openQueues(records []*catalog.QueueRecord, old map[string]*Queue,
 	now = make(map[string]*Queue, len(records))
 	for _, r := range records {
 		q := qs.opened[r.ID]
-		isUnchanged := q != nil && q.record == r
+		isUnchanged, hasGrown := q != nil && q.record == r, q != nil && len(r.Groups) > len(q.Partitions())
 		if q == nil {
 			var err error
 			if q, err = qs.openQueue(r); err != nil {
@@ -393,7 +396,7 @@ func (qs *Set) openQueues(records []*catalog.QueueRecord, old map[string]*Queue,
 				p.resizeWindows()
 			}
 		}
-		if changed || old[r.Name] != q || q.settingsPending.Load() || q.settingsError.Load() != nil || q.mustConfigure {
+		if changed || hasGrown || old[r.Name] != q || q.settingsPending.Load() || q.settingsError.Load() != nil || q.mustConfigure {
 			fresh, q.mustConfigure = append(fresh, q), false
 		}
 		now[r.Name] = q
@@ -483,23 +486,37 @@ const maxConcurrentOpens = 32
 // openQueue opens the logs of a queue.
 func (qs *Set) openQueue(r *catalog.QueueRecord) (*Queue, error) {
 	q := &Queue{Name: r.Name, ID: r.ID, set: qs, initialGroups: r.InitialGroups, record: r}
-	q.partitions.Store(new(make([]*Partition, len(r.Groups))))
+	q.layouts.Store(oneLayout)
 	q.holder = qs.findHolder(r)
 	q.storeSettings(&r.Settings, qs.level, qs.logs.MaxCommand())
 	qs.setQuota(r)
-	errs := make([]error, len(r.Groups))
+	all := q.newPartitions(r, 0)
+	q.partitions.Store(&all)
+	err := qs.openLogs(r, all)
+	q.storeLayouts(r)
+	return q, err
+}
+
+// newPartitions returns the partitions of r from a number on.
+func (q *Queue) newPartitions(r *catalog.QueueRecord, from int) (list []*Partition) {
+	for i := from; i < len(r.Groups); i++ {
+		p := newPartition(q.set, q, i, r.Groups[i])
+		p.share.place.Store(r.Place(i))
+		list = append(list, p)
+	}
+	return list
+}
+
+func (qs *Set) openLogs(r *catalog.QueueRecord, partitions []*Partition) error {
+	errs := make([]error, len(partitions))
 	var running sync.WaitGroup
 	room := make(chan struct{}, maxConcurrentOpens)
-	for i, group := range r.Groups {
-		q.Partitions()[i] = newPartition(qs, q, i, group)
-		q.Partitions()[i].share.place.Store(r.Place(i))
-	}
-	for i, p := range q.Partitions() {
+	for i, p := range partitions {
 		room <- struct{}{}
 		running.Go(func() {
-			log, err := qs.logs.Open(p.group, p, replicationOf(&r.Settings), r.Place(i))
+			log, err := qs.logs.Open(p.group, p, replicationOf(&r.Settings), r.Place(p.Number))
 			if err != nil {
-				errs[i] = fmt.Errorf("queue %s: partition %d: %w", r.Name, i, err)
+				errs[i] = fmt.Errorf("queue %s: partition %d: %w", r.Name, p.Number, err)
 			} else {
 				p.setLog(log)
 			}
@@ -507,16 +524,36 @@ func (qs *Set) openQueue(r *catalog.QueueRecord) (*Queue, error) {
 		})
 	}
 	running.Wait()
-	return q, errors.Join(errs...)
+	return errors.Join(errs...)
 }
 
-// updatePlacement passes the replication settings and replica placement in r to the logs of the
-// partitions.
+// grow opens the partitions that a backlog has got, and attaches its consumers to them.
+func (q *Queue) grow(r *catalog.QueueRecord) error {
+	old := q.Partitions()
+	added := q.newPartitions(r, len(old))
+	if len(added) == 0 {
+		return nil
+	}
+	if err := q.set.openLogs(r, added); err != nil {
+		return err
+	}
+	q.holder.partitions.Add(int64(len(added)))
+	q.partitions.Store(new(slices.Concat(old, added)))
+	q.set.notifyLost(slices.DeleteFunc(old[0].localConsumers(), (*Consumer).attachToAdded))
+	return nil
+}
+
+// updatePlacement adopts the layouts in r, and passes its replication settings and replica
+// placement to the logs of the partitions.
 func (q *Queue) updatePlacement(r *catalog.QueueRecord) error {
 	if q.record == r {
 		return nil
 	}
+	if err := q.grow(r); err != nil {
+		return err
+	}
 	q.record = r
+	q.storeLayouts(r)
 	var errs []error
 	for i, p := range q.Partitions() {
 		p.share.place.Store(r.Place(i))
@@ -545,7 +582,8 @@ func (qs *Set) configure(ctx context.Context, q *Queue) error {
 		defer cancel()
 		leaderless = waiting.Done()
 	}
-	for _, p := range q.Partitions() {
+	// The new partitions of a backlog should have leaders before its old ones are sealed.
+	for _, p := range slices.Backward(q.Partitions()) {
 		if qs.peers == nil || qs.startedAt != 0 {
 			select {
 			case <-p.ready:
@@ -554,11 +592,14 @@ func (qs *Set) configure(ctx context.Context, q *Queue) error {
 				return fmt.Errorf("partition %d: %w", p.Number, context.Cause(ctx))
 			}
 		}
-		want := *q.limits.Load()
+		want := p.wantedSettings()
 		p.mu.Lock()
-		skip := p.mu.dispatcher == nil || p.mu.machine.Settings() == want
+		leads, has := p.mu.dispatcher != nil, p.mu.machine.Settings()
 		p.mu.Unlock()
-		if skip {
+		if leads && has.Sealed > want.Sealed { // a restored catalog can be older than a partition
+			q.proposeLayout(q.NewestLayout(), true)
+		}
+		if !leads || has == want {
 			continue
 		}
 		if qs.peers == nil { // a cluster's log proposes these as part of InitialCommands
@@ -569,7 +610,7 @@ func (qs *Set) configure(ctx context.Context, q *Queue) error {
 				}
 			}
 		}
-		if err := p.log.Propose(partition.AppendConfigure(nil, &want), q.Name == catalog.History, replicas.OutcomeChannel(answers)); err != nil {
+		if err := p.log.Propose(partition.AppendConfigure(nil, &want), q.Name == catalog.History || want.Sealed != 0, replicas.OutcomeChannel(answers)); err != nil {
 			return err
 		}
 		proposed++

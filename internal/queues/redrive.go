@@ -232,7 +232,7 @@ func (p *Partition) redriveBatch(ctx context.Context, to *Queue, room redriveRoo
 			r.Stuck++ // the source queue would drop it
 			continue
 		}
-		t := target{to.Partition(m.PartitionKey()), group}
+		t := target{to.PartitionOf(&m), group}
 		b := batches[t]
 		if b == nil {
 			b = &pendingRedrive{ended: make(chan replog.Outcome, 1)}
@@ -317,7 +317,7 @@ func (p *pendingRedrive) wait(ctx context.Context) (stored []uint64, err error) 
 		return nil, r.Err
 	}
 	for i, offset := range p.letters {
-		if r.Outcome(i).Status == partition.Full {
+		if status := r.Outcome(i).Status; status == partition.Full || status == partition.Moved {
 			err = partition.ErrFull
 		} else {
 			stored = append(stored, offset)

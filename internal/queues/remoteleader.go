@@ -175,9 +175,10 @@ func (p *Partition) remoteJoin(i int) {
 	at.barrierReceived = false
 	at.hasRoom = false
 	// A consumer has one window for all partitions, so divide it among them. If each leader sent a
-	// full window, most messages would be returned for lack of room.
+	// full window, most messages would be returned for lack of room. The user does not know the
+	// partitions of a backlog, so each of those must be able to fill the window.
 	window := int64(max(0, s.consumer.Window()))
-	p.sendJoin(s, perPartitionLimit(window, len(p.queue.Partitions())))
+	p.sendJoin(s, perPartitionLimit(window, p.queue.Settings().Partitions))
 }
 
 // sendJoin sends msgJoin. If that fails, the consumer registers again when the link is back.

@@ -1,6 +1,10 @@
 package queues
 
 import (
+	"cmp"
+	"slices"
+	"sync/atomic"
+
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/cluster/replicas"
 	"github.com/millrace-mq/millrace/internal/protocol/tenant"
@@ -11,6 +15,7 @@ import (
 type PartitionStatus struct {
 	Partition    int
 	Leads        bool
+	IsSealed     bool   // see partition.Settings.Sealed
 	Start, End   uint64 // offset of the oldest stored message, and the next offset to assign
 	Messages     uint64 // number of stored messages; less than End-Start if there are gaps
 	Depth        uint64 // message count that max_depth limits
@@ -57,6 +62,50 @@ func (p *Partition) Status() PartitionStatus {
 	return p.statusAsLeader()
 }
 
+// recentStatus holds the last status from the leader of a partition that has no local replica.
+type recentStatus struct {
+	last       atomic.Pointer[PartitionStatus]
+	isQuerying atomic.Bool
+}
+
+// RecentStatus is like Status, but does not block. It uses the local replica, or else the leader's
+// response to the previous call.
+func (p *Partition) RecentStatus() PartitionStatus {
+	r := &p.recentStatus
+	if !p.lacksReplica() {
+		return p.LocalStatus()
+	}
+	if !r.isQuerying.Swap(true) {
+		go func() { // exits when the query returns
+			defer r.isQuerying.Store(false)
+			var s PartitionStatus
+			if far, err := p.query(&s, queryKindStatus); far && err == nil {
+				r.last.Store(&s)
+			}
+		}()
+	}
+	return *cmp.Or(r.last.Load(), new(PartitionStatus))
+}
+
+// Total returns the status of a backlog's first partition, with the messages of all partitions.
+// status is a method such as Partition.Status.
+func (q *Queue) Total(status func(*Partition) PartitionStatus) PartitionStatus {
+	all := q.Partitions()
+	sum := status(all[0])
+	sum.Groups = slices.Clone(sum.Groups)
+	older := func(a, b int64) int64 { return min(cmp.Or(a, b), cmp.Or(b, a)) }
+	for _, p := range all[1:] {
+		s := status(p)
+		sum.Messages, sum.Depth, sum.Dropped = sum.Messages+s.Messages, sum.Depth+s.Depth, sum.Dropped+s.Dropped
+		sum.Bytes, sum.PendingBytes, sum.Oldest = sum.Bytes+s.Bytes, sum.PendingBytes+s.PendingBytes, older(sum.Oldest, s.Oldest)
+		if len(sum.Groups) > 0 && len(s.Groups) > 0 {
+			g, more := &sum.Groups[0], &s.Groups[0]
+			g.Unsettled, g.Leased, g.Oldest = g.Unsettled+more.Unsettled, g.Leased+more.Leased, older(g.Oldest, more.Oldest)
+		}
+	}
+	return sum
+}
+
 // statusAsLeader returns the result of LocalStatus, and adds the status of the replicas if this
 // node is the leader. It blocks until the log has returned that status.
 func (p *Partition) statusAsLeader() PartitionStatus {
@@ -78,6 +127,7 @@ func (p *Partition) LocalStatus() PartitionStatus {
 		PendingBytes: m.PendingBytes(), Dropped: m.Dropped() + p.mu.droppedLetters,
 	}
 	s.Start, s.End = m.Offsets()
+	s.IsSealed = m.Settings().Sealed != 0
 	s.Unmatched, s.UnmatchedBytes = m.Unmatched()
 	stored := func(offset uint64) int64 {
 		at, _ := m.Locate(offset)

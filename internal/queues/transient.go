@@ -1,8 +1,6 @@
 package queues
 
 import (
-	"slices"
-
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/platform/wire"
 	"github.com/millrace-mq/millrace/internal/protocol/drop"
@@ -63,7 +61,7 @@ func (p *Partition) addTransient(d *partition.Delivery) {
 		p.dropTransient(reason)
 		return
 	}
-	m.Topic, m.Props, m.Payload = slices.Clone(m.Topic), slices.Clone(m.Props), slices.Clone(m.Payload)
+	*m = m.Clone()
 	t.list, t.bytes = append(t.list, *d), t.bytes+m.StoredSize()
 	p.Wake()
 }

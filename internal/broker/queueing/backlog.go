@@ -172,12 +172,11 @@ func (q *Queues) StoreInBacklog(name string, m *message.Message, isResent bool, 
 		return false
 	}
 	done := begin()
-	if !isResent {
+	if isResent {
+		backlog.StoreOnce(m, done)
+	} else {
 		q.set.MoveToBacklog(backlog, m, done)
-		return true
 	}
-	stored, _ := backlog.AppendBacklogMessage(nil, m)
-	backlog.Partitions()[0].Store(&stored, q.o.Clock.Now(), func(_ partition.AppendOutcome, err error) { done(err == nil) })
 	return true
 }
 
@@ -200,7 +199,7 @@ func (w *worker) deliverToMember(cs *consumer, p *queues.Partition, d *partition
 	switch {
 	case min(m.QoS, cs.sub.QoS) < 2:
 	case c.NeedsBacklog(cs.sub):
-		w.options.More = &session.RareSubOptions{Source: cs, Claim: &session.Claim{Queue: p.Queue().ID, Offset: d.Offset, Claimant: rand.Uint64() | 1}}
+		w.options.More = &session.RareSubOptions{Source: cs, Claim: &session.Claim{Queue: p.Queue().ID, Offset: p.Position(d.Offset), Claimant: rand.Uint64() | 1}}
 	default:
 		w.options.More = &session.RareSubOptions{Source: cs, Claim: session.WonClaim()}
 	}
@@ -223,7 +222,7 @@ func (w *worker) deliverToMember(cs *consumer, p *queues.Partition, d *partition
 	// A clean member claims a QoS 2 message after sending it. Without the claim, the backlog's next
 	// leader would offer the message to another member.
 	if s.QoS == 2 && !c.NeedsBacklog(cs.sub) {
-		w.all.b.Post(c, &lateClaim{w.all.set, p.Queue().ID, d.Offset})
+		w.all.b.Post(c, &lateClaim{w.all.set, p.Queue().ID, p.Position(d.Offset)})
 	}
 	cs.leased++
 	cs.remainingQuota--
@@ -252,12 +251,12 @@ func (w *worker) DeliverTransient(dc *queues.Consumer, stored *partition.Message
 // lateClaim is a task that claims a QoS 2 message that was already sent to a clean member. It is a
 // task because the claim cannot be made while the partition is locked.
 type lateClaim struct {
-	set           *queues.Set
-	queue, offset uint64
+	set             *queues.Set
+	queue, position uint64
 }
 
 func (c *lateClaim) RunTask(*netpoll.Turn) {
-	c.set.Claim(c.queue, c.offset, rand.Uint64()|1, false, func(bool) {})
+	c.set.Claim(c.queue, c.position, rand.Uint64()|1, false, func(bool) {})
 }
 
 func (c *consumer) destination() drop.Destination {

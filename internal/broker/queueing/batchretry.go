@@ -120,9 +120,6 @@ func (w *worker) concludeOrdered(t *publishBatch) {
 		w.orderedBatches[p] = rest
 		rest[0].begin()
 	}
-	if t.command != nil {
-		w.putBuf(t.command)
-	}
 	t.complete(w)
 }
 

@@ -101,6 +101,9 @@ func (c *capturedMessage) Reserve() (release func()) {
 
 // partitionIn returns the partition of queue q in which the captured message belongs.
 func (c *capturedMessage) partitionIn(q *queues.Queue) *queues.Partition {
+	if q.IsBacklog() {
+		return q.PartitionIn(q.NewestLayout(), c.published.Sender, c.published.Topic)
+	}
 	if c.m.Key != 0 || len(q.Partitions()) == 1 {
 		return q.Partition(c.m.Key)
 	}

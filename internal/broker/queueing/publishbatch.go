@@ -39,7 +39,11 @@ type publishBatch struct {
 	ordered     bool                    // the broker repeats the messages; see batchretry.go
 	doubtful    bool                    // an earlier attempt had an unknown outcome
 	closed      bool                    // an ordered batch accepts no more messages
-	// Encoded command of an ordered batch, set when it is first proposed.
+	// These fields are for a backlog; see backlogroute.go.
+	route   *backlogRoute
+	layout  int
+	movedAt time.Time // when the outcome arrived, if messages have moved
+	// Encoded command of a batch that is ordered or for a backlog, set when it is first proposed.
 	command         []byte
 	usesDiskReserve bool // see queues.Partition.UseDiskReserve
 
@@ -57,16 +61,20 @@ type batchKind struct {
 // store adds a message to the batch for its partition. If the message has no partition key, one is
 // derived from the queue's settings. hasOtherReceiver is that of capturedMessage.
 func (w *worker) store(q *queues.Queue, m *partition.Message, to broker.AckTarget, hasOtherReceiver bool) {
-	if m.QoS == 0 && q.IsBacklog() {
-		q.Partitions()[0].DispatchTransient(m, w.Turn().Now())
-		w.Acknowledge(to, broker.PublishResult{})
+	if q.IsBacklog() {
+		w.storeInBacklog(q, m, to, hasOtherReceiver)
 		return
 	}
 	if m.Key == 0 {
 		m.Key = q.KeyOf(m)
 		defer func() { m.Key = 0 }() // the next queue may derive a different key
 	}
-	p, admitted := q.Partition(m.PartitionKey()), to.Admitted()
+	w.storeIn(q.Partition(m.PartitionKey()), 0, m, to, hasOtherReceiver)
+}
+
+// storeIn is like store for the partition p. layout is that of p, if it belongs to a backlog.
+func (w *worker) storeIn(p *queues.Partition, layout int, m *partition.Message, to broker.AckTarget, hasOtherReceiver bool) {
+	q, admitted := p.Queue(), to.Admitted()
 	var sparkplug births.Topic
 	if q.IndexesBirths() {
 		sparkplug, _ = births.ParseTopic(string(m.Topic))
@@ -113,6 +121,7 @@ func (w *worker) store(q *queues.Queue, m *partition.Message, to broker.AckTarge
 		t.atMostOnce = append(t.atMostOnce, len(t.publishers))
 	}
 	t.publishers = append(t.publishers, to)
+	t.enterRoute(layout)
 	w.NotePublisher(to)
 	w.takeRoom(t, n)
 	w.MarkDirty()
@@ -269,7 +278,11 @@ func (w *worker) propose(t *publishBatch) {
 		proposer = repeatableBatch{(*pipelinedBatch)(t)}
 	}
 	err := t.submit(command, proposer)
-	w.putBuf(command)
+	if t.p.Queue().IsBacklog() { // its messages may move
+		t.command = command
+	} else {
+		w.putBuf(command)
+	}
 	if err != nil {
 		t.fail(err)
 		t.complete(w)
@@ -395,7 +408,12 @@ func (b *publishBatch) RunTask(turn *netpoll.Turn) {
 	}
 }
 
-func (b *publishBatch) complete(w *worker) {
+// finish acknowledges the batch's publishers, and returns the batch to the pool.
+func (b *publishBatch) finish(w *worker) {
+	b.leaveRoute()
+	if b.command != nil {
+		w.putBuf(b.command)
+	}
 	w.releaseRoom(b)
 	b.endReservation(&b.outcome)
 	if b.outcome.Err == nil {
@@ -456,6 +474,8 @@ func (b *publishBatch) result(i int) broker.PublishResult {
 		full := b.failure(partition.ErrFull)
 		to.Failed(full)
 		return full
+	case !b.outcome.Early && b.results.Outcome(i).Status == partition.Moved:
+		return broker.PublishResult{} // another batch has its publisher now
 	}
 	b.stored++
 	if b.outcome.Early || b.p.Queue().IsBacklog() {

@@ -18,6 +18,8 @@ const sweepMillis = 10_000
 type publishWindow struct {
 	broker.PublishWindow
 	isListed bool // in publishWindows.throttled
+	// These fields are for a backlog.
+	route, orderedRoute backlogRoute
 }
 
 // publishWindows holds the windows of a worker.
@@ -46,7 +48,9 @@ func (w *worker) windowOf(q *queues.Queue) *publishWindow {
 	}
 	if now := w.Turn().Awake(); now >= all.sweepAt {
 		all.sweepAt = now + sweepMillis
-		maps.DeleteFunc(all.byQueue, func(_ *queues.Queue, v *publishWindow) bool { return !v.isListed && v.IsStale(now) })
+		maps.DeleteFunc(all.byQueue, func(_ *queues.Queue, v *publishWindow) bool {
+			return !v.isListed && v.IsStale(now) && len(v.route.batches)+len(v.orderedRoute.batches) == 0
+		})
 	}
 	all.byQueue[q] = &publishWindow{PublishWindow: broker.NewPublishWindow()}
 	return all.byQueue[q]

@@ -6,6 +6,7 @@
 //	publishbatch.go    per-partition batches, their proposal and acknowledgement
 //	publishwindow.go   limits on the messages that are not stored yet
 //	batchretry.go      in-order retry of outbox batches with an unknown outcome
+//	backlogroute.go    the order of messages while a backlog gets new partitions
 //	queuefilter.go     parsing of queue and stream filters
 //	subscribe.go       SUBSCRIBE handling: creating and joining consumer groups
 //	consumer.go        consumer state across connections and sessions
@@ -126,8 +127,8 @@ func (q *Queues) worker(t *netpoll.Turn) *worker { return q.b.Worker(t).Queues()
 // EndTurn implements broker.WorkerQueues. It proposes the turn's batches and runs the pending
 // deliveries.
 func (w *worker) EndTurn() {
-	for _, t := range w.order {
-		w.propose(t)
+	for i := 0; i < len(w.order); i++ { //nolint:intrange // a failure can release held messages
+		w.propose(w.order[i])
 	}
 	clear(w.order)
 	w.order, w.last = w.order[:0], nil

@@ -214,6 +214,7 @@ func (t *Table) setBacklogPolicy(p BacklogPolicy) {
 	for i, old := range all {
 		r := *old // copy the record, because readers may hold the old one
 		r.Settings = p.settingsOf(r.ByteQuota)
+		t.adaptLayout(&r)
 		all[i] = &r
 	}
 }

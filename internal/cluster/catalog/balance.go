@@ -179,15 +179,26 @@ func (l *leaderCounts) pickLeader(p *Placement, drained []uint64, rebalance bool
 // assignLeaders chooses the preferred leader of every partition and session shard. If rebalance is
 // true, it may also replace leaders that are still eligible, to even out the load.
 func (t *Table) assignLeaders(rebalance bool) {
-	l := t.countLeaders()
+	l, historyLeader := t.countLeaders(), t.historyLeader()
 	for again := true; again; {
 		again = false
 		for i, r := range t.Queues {
-			l.thisQueue = replicaCounts{}
-			for n := range r.Groups {
-				l.thisQueue[r.Place(n).PreferredLeader]++
+			// The older layouts of a backlog are idle, and must not displace its busy leaders.
+			first, busy, idle := r.NewestLayout().First, replicaCounts{}, replicaCounts{}
+			countsOf := func(partition int) replicaCounts {
+				if partition < first {
+					return idle
+				}
+				return busy
 			}
-			changed := t.updatePlacements(i, func(_ int, p *Placement) bool {
+			if first > 0 {
+				busy[historyLeader]++
+			}
+			for n := range r.Groups {
+				countsOf(n)[r.Place(n).PreferredLeader]++
+			}
+			changed := t.updatePlacements(i, func(n int, p *Placement) bool {
+				l.thisQueue = countsOf(n)
 				best := l.pickLeader(p, t.Drained, rebalance)
 				if best == p.PreferredLeader {
 					return false

@@ -68,6 +68,10 @@ type QueueRecord struct {
 	// AbandonedAt is the node time, in milliseconds, since which a backlog has had no subscriber,
 	// or 0. See BacklogPolicy.Expiry.
 	AbandonedAt int64 `json:"abandoned_at,omitempty"`
+	// Layouts lists the layouts of a backlog that follow FirstLayout. OpenLayouts counts those of
+	// them that may dispatch their messages.
+	Layouts     []Layout `json:"layouts,omitempty"`
+	OpenLayouts int      `json:"open_layouts,omitempty"`
 }
 
 // Place returns the placement of a partition's replicas.
@@ -88,8 +92,10 @@ type Change struct {
 	Join   *JoinNode     `json:"join,omitempty"`
 	Leave  *LeaveNode    `json:"leave,omitempty"`
 
-	JoinBacklog *JoinBacklog `json:"join_backlog,omitempty"`
-	EndBacklog  *EndBacklog  `json:"end_backlog,omitempty"`
+	JoinBacklog   *JoinBacklog   `json:"join_backlog,omitempty"`
+	EndBacklog    *EndBacklog    `json:"end_backlog,omitempty"`
+	SpreadBacklog *SpreadBacklog `json:"spread_backlog,omitempty"`
+	OpenLayout    *OpenLayout    `json:"open_layout,omitempty"`
 
 	Configure *ConfigureNode `json:"configure,omitempty"`
 
@@ -242,6 +248,10 @@ func (t *Table) Apply(data []byte) (uint64, error) {
 		return t.joinBacklog(c.JoinBacklog)
 	case c.EndBacklog != nil:
 		return t.endBacklog(c.EndBacklog)
+	case c.SpreadBacklog != nil:
+		return t.spreadBacklog(c.SpreadBacklog)
+	case c.OpenLayout != nil:
+		return t.openLayout(c.OpenLayout)
 	case c.Forget != nil:
 		t.forget(c.Forget)
 		return 0, nil
@@ -293,10 +303,13 @@ func (t *Table) create(c *CreateQueue) (uint64, error) {
 	}
 	// Backlogs have their own limit, so they count neither as queues nor as partitions here.
 	backlogs := len(t.Backlogs())
-	partitions, made := c.Settings.Partitions-backlogs, 0
+	partitions, made := c.Settings.Partitions, 0
 	for _, r := range t.Queues {
+		if IsBacklog(r.Name) {
+			continue
+		}
 		partitions += len(r.Groups)
-		if r.Creator == c.Creator && !IsBacklog(r.Name) {
+		if r.Creator == c.Creator {
 			made++
 		}
 	}

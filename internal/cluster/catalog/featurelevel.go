@@ -55,6 +55,8 @@ func (c *Change) RequiredLevel() (level feature.Level, what string) {
 		level, key = feature.OfQueue(&c.Create.Settings.Queue)
 	case c.Alter != nil:
 		level, key = feature.OfQueue(&c.Alter.Settings.Queue)
+	case c.SpreadBacklog != nil, c.OpenLayout != nil:
+		return feature.Keep, "spreading a backlog"
 	case c.Apply != nil:
 		if v := c.Apply.Version; v != nil && v.Settings.FindAuto() != "" {
 			return feature.Keep, "the value auto of " + v.Settings.FindAuto()

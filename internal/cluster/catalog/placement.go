@@ -356,11 +356,16 @@ func (t *Table) newPlacer(successor uint64) replicaPlacer {
 }
 
 // placeNewQueue returns the placement of each partition of a new queue.
+func (t *Table) placeNewQueue(q *QueueSettings, unreachable []uint64) []Placement {
+	return t.placePartitions(q, unreachable, nil)
+}
+
+// placePartitions is like placeNewQueue. leaders, if not nil, names the leader of each partition.
 //
 // Package replog chooses the first leader of a Raft group by its index in the replica list: the
-// group number modulo the number of replicas. placeNewQueue therefore orders the replicas so that
-// the preferred leader is at that index.
-func (t *Table) placeNewQueue(q *QueueSettings, unreachable []uint64) []Placement {
+// group number modulo the number of replicas. The replicas are therefore ordered so that the
+// preferred leader is at that index.
+func (t *Table) placePartitions(q *QueueSettings, unreachable, leaders []uint64) []Placement {
 	nodes := t.activeNodes()
 	if len(nodes) == 0 {
 		return nil
@@ -374,11 +379,15 @@ func (t *Table) placeNewQueue(q *QueueSettings, unreachable []uint64) []Placemen
 	for i := range list {
 		p := &list[i]
 		var on []Replica
-		for range replicas {
+		if leaders != nil {
+			on, p.PreferredLeader = []Replica{{Node: leaders[i]}}, leaders[i]
+			l.load[leaders[i]]++
+		}
+		for len(on) < replicas {
 			on = append(on, Replica{Node: l.allocate(nodes, on)})
 		}
 		p.CurrentReplicas = on
-		p.PreferredLeader = lead.pickLeader(p, t.Drained, true)
+		p.PreferredLeader = lead.pickLeader(p, t.Drained, leaders == nil)
 		lead.move(0, p.PreferredLeader)
 		for at := range on {
 			p.CreatedOn = append(p.CreatedOn, on[at].Node)

@@ -286,7 +286,7 @@ func (con *Controller) Propose(change *catalog.Change, done func(id, index uint6
 	})
 	// A change of the configuration may be what frees the disk.
 	essential := change.Apply != nil || change.Delete != nil || change.Join != nil || change.Raise != nil || change.Configure != nil ||
-		change.EndBacklog != nil || change.JoinBacklog != nil && con.Table().FindQueue(change.JoinBacklog.Name) != nil ||
+		change.EndBacklog != nil || change.OpenLayout != nil || change.JoinBacklog != nil && con.Table().FindQueue(change.JoinBacklog.Name) != nil ||
 		change.Create != nil && con.isDeadLetterQueueInUse(change.Create.Name) ||
 		change.Forget != nil || change.Leave != nil || change.Write != nil && (slices.Contains(essentialDocuments, change.Write.Name) || strings.HasPrefix(change.Write.Name, catalog.FilePrefix))
 	if err := con.catalog.log.Propose(command, essential, ended); err != nil {

@@ -24,7 +24,7 @@ type SharedGroup struct {
 	Dropped     uint64 `json:"dropped" doc:"Messages that limits and purges have removed."`
 	Oldest      string `json:"oldest,omitempty" doc:"Time at which the oldest message was stored."`
 	Expires     string `json:"expires,omitempty" doc:"Time at which the backlog is deleted unless a client subscribes. Omitted while the group has members, and if nothing ends the backlog."`
-	Leaderless  bool   `json:"leaderless,omitempty" doc:"Whether the backlog has no leader. The other fields may then be outdated."`
+	Leaderless  bool   `json:"leaderless,omitempty" doc:"Whether the backlog, or a part of it, has no leader. The other fields may then be outdated."`
 }
 
 // SharedGroupName selects a group.
@@ -49,11 +49,10 @@ func (a *api) listSharedGroups(_ context.Context, in *struct {
 	page := Page[SharedGroup]{Items: make([]SharedGroup, 0, len(some.Items)), Next: some.Next}
 	var names []string
 	for _, q := range some.Items {
-		p, limits := q.Partitions()[0], q.Settings()
-		s := p.Status()
+		s, limits := q.Total((*queues.Partition).Status), q.Settings()
 		g := SharedGroup{
 			Name: q.Name, Depth: s.Depth, Bytes: s.PendingBytes, MaxMessages: limits.MaxDepth, MaxBytes: int64(config.Or(limits.MaxBytes, 0)), DiskShare: q.DiskShare(),
-			Dropped: s.Dropped, Oldest: a.optionalDate(s.Oldest), Leaderless: p.LacksLeader(),
+			Dropped: s.Dropped, Oldest: a.optionalDate(s.Oldest), Leaderless: slices.ContainsFunc(q.Partitions(), (*queues.Partition).LacksLeader),
 			Expires: a.optionalDate(a.Queues.BacklogExpiry(q.Name)),
 		}
 		for _, members := range s.Groups {
@@ -93,7 +92,7 @@ func (a *api) deleteSharedGroup(ctx context.Context, in *struct{ Body SharedGrou
 	if err != nil {
 		return Purged{}, err
 	}
-	depth := q.Partitions()[0].Status().Depth
+	depth := q.Total((*queues.Partition).Status).Depth
 	callerFromContext(ctx).addAuditField("messages", depth)
 	return Purged{depth}, a.Queues.DeleteUnusedBacklog(ctx, q)
 }

@@ -127,7 +127,7 @@ func (s *VersionStore) ListLosses(p *Proposal) (losses []string, err error) {
 		}
 		isSooner := config.Or(next.Configuration.Backlogs.Expiry, math.MaxInt64) < config.Or(p.From.table.Configuration.Backlogs.Expiry, math.MaxInt64)
 		if isSooner && old.AbandonedAt != 0 && q != nil {
-			if n := q.Partitions()[0].Status().Depth; n > 0 {
+			if n := q.Total((*queues.Partition).Status).Depth; n > 0 {
 				losses = append(losses, fmt.Sprintf("shortens the time for which %s of %s wait for a subscriber", countMessages(n), old.Name))
 			}
 		}
@@ -197,7 +197,7 @@ func (s *VersionStore) countDrops(q *queues.Queue, old, next *catalog.QueueSetti
 	limitsBytes := dropsOldest(next) && next.MaxBytes > 0 && (!dropsOldest(old) || isLower(int64(next.MaxBytes), int64(old.MaxBytes)))
 	mayExpire := func(g queues.GroupStatus) bool { return !g.Stream && g.Unsettled > 0 && g.Members == 0 }
 	isExact = true
-	parts := uint64(len(q.Partitions()))
+	parts := uint64(next.Partitions) // each partition of a backlog has the whole limit
 	for _, p := range q.Partitions() {
 		status := p.Status()
 		isTooOld := status.Oldest != 0 && s.Queues.Clock().Now()-status.Oldest > next.MaxAge.Milliseconds()

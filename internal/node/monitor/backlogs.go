@@ -9,15 +9,17 @@ import (
 	"github.com/millrace-mq/millrace/internal/queues"
 )
 
-// sampleBacklogs fills in the metrics of shared subscription groups. Only the leader of a backlog
-// reports it by name, so that a sum over the nodes is right.
+// sampleBacklogs fills in the metrics of shared subscription groups. Only the leader of a backlog's
+// first partition reports it by name, so that a sum over the nodes is right.
 func (m *Monitor) sampleBacklogs(s *metrics.Sample) {
 	var all []queueSample
 	for _, q := range m.sources.Store.Queues.Backlogs() {
-		p := q.Partitions()[0]
-		status := p.LocalStatus()
-		s.QueueDepth, s.QueueBytes = s.QueueDepth+status.Depth, s.QueueBytes+status.PendingBytes
-		if p.Leads() {
+		for _, p := range q.Partitions() {
+			status := p.LocalStatus()
+			s.QueueDepth, s.QueueBytes = s.QueueDepth+status.Depth, s.QueueBytes+status.PendingBytes
+		}
+		if q.Partitions()[0].Leads() {
+			status := q.Total((*queues.Partition).RecentStatus)
 			s.SharedMessages, s.SharedMessageBytes = s.SharedMessages+status.Depth, s.SharedMessageBytes+status.PendingBytes
 			x := queueSample{queue: q.Name, messages: status.Depth, bytes: status.PendingBytes, oldest: status.Oldest}
 			for _, g := range status.Groups {
@@ -48,7 +50,7 @@ func (a *alarms) checkBacklogs(p *Sources) {
 		if !q.Partitions()[0].Leads() {
 			continue
 		}
-		s := q.Partitions()[0].LocalStatus()
+		s := q.Total((*queues.Partition).RecentStatus)
 		isServed := slices.ContainsFunc(s.Groups, func(g queues.GroupStatus) bool { return g.Members > g.Suspended })
 		switch expiry := p.Store.Queues.BacklogExpiry(q.Name); {
 		case s.Depth == 0:

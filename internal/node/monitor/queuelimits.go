@@ -31,8 +31,12 @@ func (a *alarms) checkQueueLimits(p *Sources, now int64) {
 		if u, ok := shares[q]; ok {
 			w.considerShare(u)
 		}
-		for _, part := range q.Partitions() {
-			w.considerSettings(part.LocalStatus())
+		if q.IsBacklog() {
+			w.considerSettings(q.Total((*queues.Partition).RecentStatus))
+		} else {
+			for _, part := range q.Partitions() {
+				w.considerSettings(part.LocalStatus())
+			}
 		}
 		if w.unmatched > w.depth {
 			w.considerUnmatched()
@@ -119,7 +123,7 @@ func (w *queueLimits) considerUnmatched() {
 // considerSettings considers the explicit limits of one partition.
 func (w *queueLimits) considerSettings(s queues.PartitionStatus) {
 	settings := w.q.Settings()
-	parts := float64(len(w.q.Partitions()))
+	parts := float64(settings.Partitions)
 	w.depth, w.unmatched = w.depth+s.Depth, w.unmatched+s.Unmatched
 	w.storedBytes += s.PendingBytes + s.UnmatchedBytes
 	// A log is always at its limits, so only the messages that a reader still needs count.

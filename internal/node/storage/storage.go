@@ -46,6 +46,8 @@ type Options struct {
 	RetainedBudget func() int64
 	// Lag is replicas.Options.Lag.
 	Lag func() time.Duration
+	// SpreadFrom is queues.Options.SpreadFrom.
+	SpreadFrom int64
 	// Reading is called with the progress of reading the log, in bytes. If it returns an error,
 	// Open fails.
 	Reading func(done, total int64) error
@@ -264,7 +266,7 @@ func (s *Storage) openLogs(ctx context.Context, o *Options) error {
 	}
 	qo := queues.Options{
 		Replicas: s.Replicas, Log: o.Log, Clock: o.Clock, Runner: o.Runner, Memory: int64(o.Config.Queues.ReadCache), SetQuota: s.WAL.SetQuota, Drops: o.Drops,
-		WAL: s.WAL, IndexMemory: o.MemoryLimit / 4,
+		WAL: s.WAL, IndexMemory: o.MemoryLimit / 4, SpreadFrom: o.SpreadFrom,
 	}
 	o.Step("replaying the write-ahead log")
 	if s.Queues, err = queues.Open(ctx, qo); err != nil {

@@ -21,7 +21,7 @@ func (m *Machine) appendBatch(index uint64, command uint32, data []byte) Command
 		defer m.displace(m.PendingBytes()+m.pending.unmatched.bytes, m.end)
 	}
 	s := &m.settings
-	plain := (info.flags&batchDedup == 0 || s.DedupWindow == 0) && info.flags&(batchOrigins|batchSpare) == 0
+	plain := (info.flags&batchDedup == 0 || s.DedupWindow == 0) && info.flags&(batchOrigins|batchSpare) == 0 && s.Sealed == 0
 	bytes := uint64(len(data) - info.begin)
 	if plain && (info.flags&batchExempt != 0 || m.fits(uint64(info.count), bytes)) {
 		r := offsetRun{first: m.end, count: info.count, index: index, command: command, time: m.now, bytes: bytes}
@@ -150,7 +150,7 @@ func (m *Machine) Succeeds(command []byte, before, size uint64) (messages, bytes
 		return 0, 0, true
 	}
 	info, ok := parseBatch(command)
-	if !ok || info.group != nil || info.flags&(batchOrigins|batchSpare|batchRelocated) != 0 || info.flags&batchDedup != 0 && m.settings.DedupWindow > 0 {
+	if !ok || m.settings.Sealed != 0 || info.group != nil || info.flags&(batchOrigins|batchSpare|batchRelocated) != 0 || info.flags&batchDedup != 0 && m.settings.DedupWindow > 0 {
 		return 0, 0, false // the outcome depends on the consumer groups or the deduplication state
 	}
 	messages, bytes = uint64(info.count), uint64(len(command)-info.begin)
@@ -219,6 +219,8 @@ func (m *Machine) appendEach(index uint64, command uint32, info decodedBatchHead
 		fenced := info.flags&batchFenced != 0 && origin.Seq != 0
 		if fenced && origin.Seq < m.origins.floor(origin) {
 			out = AppendOutcome{Status: Duplicate} // the first offset is no longer known
+		} else if out.Status != Duplicate && s.Sealed != 0 && info.flags&batchReturn == 0 {
+			out.Status = Moved
 		} else if out.Status == Full && info.flags&batchExempt != 0 {
 			out.Status = Stored
 		}
@@ -239,7 +241,7 @@ func (m *Machine) appendEach(index uint64, command uint32, info decodedBatchHead
 		} else {
 			flush()
 		}
-		if _, known := m.origins.find(origin); origin.Seq != 0 && out.Status != Full && !known {
+		if _, known := m.origins.find(origin); origin.Seq != 0 && out.Status != Full && out.Status != Moved && !known {
 			m.origins.add(origin, out.Offset)
 			if fenced {
 				m.origins.raiseFloor(origin, out.Offset)

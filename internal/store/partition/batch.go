@@ -3,6 +3,7 @@ package partition
 import (
 	"encoding/binary"
 	"errors"
+	"iter"
 	"slices"
 
 	"github.com/millrace-mq/millrace/internal/platform/wire"
@@ -43,6 +44,13 @@ type Message struct {
 
 // Size returns the number of bytes that count against MaxMessageSize.
 func (m *Message) Size() int { return len(m.Topic) + len(m.Props) + len(m.Payload) }
+
+// Clone returns a copy that shares no memory with m.
+func (m *Message) Clone() Message {
+	c := *m
+	c.Topic, c.Props, c.Payload = slices.Clone(m.Topic), slices.Clone(m.Props), slices.Clone(m.Payload)
+	return c
+}
 
 // batchHeader is the size of a batch header in bytes: version, kind, two bytes of flags, message
 // count (4 bytes) and time (8 bytes). If batchGroup is set, a group name follows the header.
@@ -224,6 +232,26 @@ func Without(batch []byte, positions []int) []byte {
 		out[2] &^= batchOrigins
 	}
 	return out
+}
+
+// Messages yields the messages of a batch that comes from Batch.Command, with their origins. Their
+// slices point into the batch.
+func Messages(batch []byte) iter.Seq2[int, Message] {
+	return func(yield func(int, Message) bool) {
+		info, _ := parseBatch(batch)
+		b := batch[info.begin:]
+		origins, _ := validateBatch(b, info)
+		for i := range info.count {
+			var m Message
+			n, _ := m.decode(b, info.time)
+			if b = b[n:]; len(origins) > 0 && origins[0].at == i {
+				m.Origin, origins = origins[0].DedupOrigin, origins[1:]
+			}
+			if !yield(int(i), m) {
+				return
+			}
+		}
+	}
 }
 
 // decodedBatchHeader is the decoded header of a batch.

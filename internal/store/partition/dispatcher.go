@@ -169,6 +169,7 @@ type Dispatcher struct {
 	lag            int64                    // in milliseconds; see SetLag
 	trimmed        int64                    // when a proposal last triggered MaxAge retention
 	held           bool                     // deliveries are suspended; see Hold
+	isPostponed    bool                     // see Postpone
 	sweep          expirySweep
 	hasLetterRoom  func() bool // see LimitDeadLetters; may be nil
 }
@@ -193,6 +194,10 @@ func (d *Dispatcher) LimitDeadLetters(hasRoom func() bool) { d.hasLetterRoom = h
 
 // Hold(true) suspends deliveries, and Hold(false) resumes them.
 func (d *Dispatcher) Hold(on bool) { d.held = on }
+
+// Postpone is like Hold, for the time in which another partition has older messages. The two are
+// independent.
+func (d *Dispatcher) Postpone(on bool) { d.isPostponed = on }
 
 // Held reports whether deliveries are suspended by Hold.
 func (d *Dispatcher) Held() bool { return d.held }
@@ -506,6 +511,8 @@ type GroupStatus struct {
 	Unwanted int
 	// Withheld counts the messages that are too old for all connected members; see SetSince.
 	Withheld uint64
+	// Undispatched counts the messages that a member may receive, and that are not in flight yet.
+	Undispatched uint64
 }
 
 // Status returns the status of a group. ok is false if the group does not exist.
@@ -525,6 +532,8 @@ func (d *Dispatcher) Status(group string) (s GroupStatus, ok bool) {
 	if c.keys != nil {
 		s.Parked = c.keys.parked.used
 	}
+	waiting := d.countUnexamined(c) + uint64(s.Waiting+s.Ready+s.Parked+len(c.denied.deferred))
+	s.Undispatched = min(c.unsettled(d.m.end), waiting-min(waiting, s.Withheld))
 	return s, true
 }
 
@@ -536,12 +545,17 @@ func (d *Dispatcher) CountUnsettled(group string) uint64 {
 		return 0
 	}
 	c := d.findGroup(group)
-	fresh := c.countUnsettledIn(c.next, d.m.end)
-	for _, r := range c.older.passed {
-		fresh += c.countUnsettledIn(r.lo, r.hi)
-	}
 	examined := s.Leased + s.Waiting + s.Ready + s.Parked + s.Dying + s.Unwanted + len(c.denied.deferred)
-	return min(c.unsettled(d.m.end), fresh+uint64(examined))
+	return min(c.unsettled(d.m.end), d.countUnexamined(c)+uint64(examined))
+}
+
+// countUnexamined returns the number of unsettled messages that the dispatcher has not read.
+func (d *Dispatcher) countUnexamined(c *groupDispatchState) uint64 {
+	n := c.countUnsettledIn(c.next, d.m.end)
+	for _, r := range c.older.passed {
+		n += c.countUnsettledIn(r.lo, r.hi)
+	}
+	return n
 }
 
 // Removed reports whether the member has left, or its group was deleted or has a new filter.

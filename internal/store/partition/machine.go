@@ -84,8 +84,7 @@ type AppendOutcome struct {
 	Offset uint64
 }
 
-// AppendStatus indicates whether a message was stored, was a duplicate, or was rejected because the
-// partition is full.
+// AppendStatus indicates whether a message was stored, and otherwise why not.
 type AppendStatus uint8
 
 // AppendStatus values.
@@ -93,6 +92,7 @@ const (
 	Stored AppendStatus = iota
 	Duplicate
 	Full
+	Moved // the partition is sealed, and the message belongs in the next layout of its backlog
 )
 
 // Outcome returns the result for the message at the given position of a batch. Err must be nil.
@@ -534,8 +534,8 @@ func (m *Machine) configure(d *wire.Decoder) CommandResult {
 	if s.BirthScope != m.settings.BirthScope {
 		m.births.EndAll(m.end)
 	}
-	// A node whose catalog lags behind the feature level must not turn this off again.
-	s.KeepsUnmatched = max(s.KeepsUnmatched, m.settings.KeepsUnmatched)
+	// A node whose catalog lags must not turn these off again.
+	s.KeepsUnmatched, s.Sealed = max(s.KeepsUnmatched, m.settings.KeepsUnmatched), max(s.Sealed, m.settings.Sealed)
 	wasKeeping := m.keepsUnmatched()
 	m.settings = s
 	if m.keepsUnmatched() && !wasKeeping {

@@ -107,6 +107,10 @@ type Settings struct {
 	// needs feature.Keep, and stays set.
 	KeepsUnmatched int64
 
+	// Sealed, if not 0, makes the partition of a backlog report new messages as Moved. It needs
+	// feature.Keep, and stays set.
+	Sealed int64
+
 	// Paused stops deliveries. Publishing is not affected.
 	Paused bool
 
@@ -154,7 +158,7 @@ func (s *Settings) Check() error {
 func (s *Settings) numbers() []*int64 {
 	return []*int64{
 		&s.MaxAge, &s.MaxBytes, &s.MaxDepth, &s.MaxMessageSize, &s.Lease, &s.MaxDeliveries, &s.Backoff, &s.BackoffMax,
-		&s.DedupWindow, &s.DedupLimit, &s.MaxGroups, &s.BirthScope, &s.MaxStoredBytes, &s.KeepsUnmatched,
+		&s.DedupWindow, &s.DedupLimit, &s.MaxGroups, &s.BirthScope, &s.MaxStoredBytes, &s.KeepsUnmatched, &s.Sealed,
 	}
 }
 
