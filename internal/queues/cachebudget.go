@@ -83,6 +83,7 @@ func (b *cacheBudget) makeRoom(bytes int) {
 	for _, p := range holders {
 		p.mu.Lock()
 		p.mu.tail.trim(b, share)
+		p.mu.received.trim(b, share)
 		p.mu.read.trim(b, share)
 		p.mu.Unlock()
 	}

@@ -68,6 +68,7 @@ type Partition struct {
 		flow           deliveryFlow
 		spread         spreadState
 		tail           tailCache
+		received       receivedBatches // while another node is the leader
 		read           readCache
 
 		// settling is true while a command that records settlements is proposed but not committed.
@@ -173,6 +174,7 @@ func (p *Partition) Apply(entries []replog.Entry) error {
 	}
 	p.set.clock.NotBefore(m.Time())
 	p.mu.tail.evictBefore(p.set.caches, m.Floor())
+	p.mu.received.evictBefore(p.set.caches, m.Floor())
 	p.reportLosses()
 	p.setRoom(m.Applied(), m.Room())
 	p.updateFootprint()
@@ -377,6 +379,7 @@ func (p *Partition) close() (lost []*Consumer) {
 // dropCaches frees the caches once the partition has no consumers. The caller must hold p.mu.
 func (p *Partition) dropCaches() {
 	p.mu.tail.clear(p.set.caches)
+	p.mu.received.clear(p.set.caches)
 	p.mu.read.clear(p.set.caches)
 	p.set.caches.leave(p)
 }

@@ -23,7 +23,8 @@ const (
 
 	// Registers a consumer or updates its window. The body is the window as a uvarint, followed by
 	// the consumer group, its filter and Consumer.Name, each preceded by its length. Consumer.Since
-	// follows as a uvarint, unless it is 0. A leader of feature level 0 ignores it.
+	// follows as a uvarint, and then a byte that says that the node can read a msgReference. Nodes
+	// of feature level 0 neither send nor read these two.
 	msgJoin  = 16
 	msgLeave = 17 // removes a consumer, or all of the node's consumers if the slot number is 0
 	// Ends a delivery. The body is the Raft term, the lease token, the Settlement and the
@@ -56,6 +57,8 @@ const (
 	// Goes to all nodes while the queue is behind; see Queue.IsBehind. Its slot number is 0. A
 	// node of feature level 0 ignores it.
 	msgBehind = 38
+	// Is like msgMessage, with the output of appendReference.
+	msgReference = 39
 )
 
 // Kinds of query between nodes. The numbers missing from this list are used by package replicas.

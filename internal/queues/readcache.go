@@ -97,6 +97,11 @@ func (c *tailCache) clear(m *cacheBudget) {
 	*c = tailCache{}
 }
 
+// reaches reports whether the cache goes back to the log entry at index.
+func (c *tailCache) reaches(index uint64) bool {
+	return c.head < len(c.list) && c.list[c.head].index <= index
+}
+
 func (c *tailCache) find(index uint64, command int) []byte {
 	return findBatch(c.list[c.head:], index, command)
 }

@@ -34,9 +34,12 @@ type remoteConsumer struct {
 	// stuck identifies a message whose lease expired while the consumer was processing it. The
 	// value is the message's offset plus 1. It is 0 if no lease has expired in this way since the
 	// consumer last settled a message.
-	stuck          uint64
-	full           bool // the consumer has no room, and no msgJoin has resumed delivery yet
-	barrierPending bool // msgBarrier could not be sent and must be retried
+	stuck uint64
+	// payloadsUntil is the node time from which a stored message may be sent as a msgReference.
+	payloadsUntil   int64
+	readsReferences bool
+	full            bool // the consumer has no room, and no msgJoin has resumed delivery yet
+	barrierPending  bool // msgBarrier could not be sent and must be retried
 }
 
 // isRemote reports whether the slot's consumer is on another node. The window of such a consumer is
@@ -56,7 +59,7 @@ func (p *Partition) handleConsumerMessage(node uint64, kind byte, r *wire.Decode
 			since = int64(r.Uvarint())
 		}
 		if !r.Bad {
-			p.joinRemote(at, window, since, group, filter, name)
+			p.joinRemote(at, window, since, len(r.Rest) > 0, group, filter, name)
 		}
 	case msgDispatch:
 		p.handleDispatch(partition.KeyHash(at.number), r)
@@ -82,7 +85,7 @@ func (p *Partition) handleConsumerMessage(node uint64, kind byte, r *wire.Decode
 }
 
 // joinRemote allocates a slot for a remote consumer, or updates its window if it already has one.
-func (p *Partition) joinRemote(at remoteConsumerID, window int, since int64, group, filter, name string) {
+func (p *Partition) joinRemote(at remoteConsumerID, window int, since int64, readsReferences bool, group, filter, name string) {
 	p.mu.Lock()
 	if i, ok := p.mu.remotes.slots[at]; ok {
 		c := p.mu.slots[i].consumer
@@ -102,7 +105,7 @@ func (p *Partition) joinRemote(at remoteConsumerID, window int, since int64, gro
 		return
 	}
 	p.mu.Unlock()
-	g := &remoteConsumer{remoteConsumerID: at, p: p}
+	g := &remoteConsumer{remoteConsumerID: at, p: p, readsReferences: readsReferences, payloadsUntil: p.set.clock.Now() + payloadMillis}
 	c := &Consumer{Queue: p.queue, Group: group, filter: filter, Name: name, Owner: g}
 	// A member of a shared subscription counts as a subscriber only on its own node.
 	if !p.queue.IsBacklog() {
@@ -172,6 +175,9 @@ func (p *Partition) handleSettlement(i int, r *wire.Decoder) {
 	g.removeLease(t)
 	now := p.set.clock.Now()
 	switch how {
+	case noPayload:
+		g.payloadsUntil = now + payloadMillis
+		fallthrough
 	case noRoom:
 		if s.member != nil {
 			d.Resize(s.member, 0)
@@ -201,8 +207,14 @@ func (c *remoteConsumer) removeLease(t partition.LeaseToken) (oldest bool) {
 func (c *remoteConsumer) deliver(p *Partition, d *partition.Delivery) partition.OfferResult {
 	buf := shortBuffers.Get().(*shortBuffer)
 	defer shortBuffers.Put(buf)
-	b := p.appendHeader(buf[:0], msgMessage, c.number, p.mu.leads.Term, uint64(d.Token), d.Offset)
-	if c.barrierPending || !p.peers().Post(c.node, appendDelivery(slices.Grow(b, d.Message.Size()+32), d)) {
+	var b []byte
+	if c.mayRefer(p, d) {
+		b = appendReference(p.appendHeader(buf[:0], msgReference, c.number, p.mu.leads.Term, uint64(d.Token), d.Offset), d)
+	} else {
+		b = p.appendHeader(buf[:0], msgMessage, c.number, p.mu.leads.Term, uint64(d.Token), d.Offset)
+		b = appendDelivery(slices.Grow(b, d.Message.Size()+32), d)
+	}
+	if c.barrierPending || !p.peers().Post(c.node, b) {
 		p.scheduleResend()
 		return partition.NoRoom
 	}

@@ -54,10 +54,11 @@ type remoteFlowControl struct {
 
 // messageFromLeader is a message from the leader on another node to a consumer of this node.
 type messageFromLeader struct {
-	kind   byte // msgMessage, msgTransient, msgLeaseExpired, msgAskProgress or msgBarrier
-	number uint64
-	term   uint64
-	last   bool // final delivery attempt: the message is dead-lettered if processing had begun
+	kind      byte // msgMessage, msgTransient, msgLeaseExpired, msgAskProgress or msgBarrier
+	number    uint64
+	term      uint64
+	last      bool // final delivery attempt: the message is dead-lettered if processing had begun
+	isMissing bool // this node lacks the message that a msgReference has named
 	partition.Delivery
 	buf *shortBuffer // pooled buffer that holds the message bytes; nil if they were allocated
 }
@@ -84,6 +85,8 @@ const (
 	// noRoom is a Settlement used only between nodes. It acts like Released, and also stops
 	// deliveries to the consumer until its next msgJoin.
 	noRoom Settlement = 100
+	// noPayload is like noRoom, for a msgReference that the consumer's node could not resolve.
+	noPayload Settlement = 101
 )
 
 func (p *Partition) peers() *replicas.Peers { return p.set.peers }
@@ -185,10 +188,7 @@ func (p *Partition) remoteJoin(i int) {
 func (p *Partition) sendJoin(s *consumerSlot, window int64) {
 	b := p.header(msgJoin, s.remote.number, uint64(window))
 	b = wire.AppendBytes(wire.AppendBytes(wire.AppendBytes(b, s.consumer.Group), s.consumer.filter), s.consumer.Name)
-	if since := s.consumer.Since(); since != 0 {
-		b = binary.AppendUvarint(b, uint64(since))
-	}
-	p.peers().Post(p.mu.remote.leader, b)
+	p.peers().Post(p.mu.remote.leader, append(binary.AppendUvarint(b, uint64(s.consumer.Since())), 1))
 }
 
 // remoteDetach unregisters the consumer in slot i from the remote leader. If keep is set and the
@@ -286,6 +286,9 @@ func (p *Partition) processInboxMessage(at int, a *messageFromLeader, now int64,
 		turn.blockedSince = 0
 		turn.full = true
 		p.sendSettlement(a.number, a.term, a.Token, noRoom, mqtt.Success)
+	case a.isMissing: // later messages return too, and the consumer joins again after the barrier
+		turn.full, turn.hasRoom = true, true
+		p.sendSettlement(a.number, a.term, a.Token, noPayload, mqtt.Success)
 	default:
 		return p.remoteDeliver(at, a, now, out)
 	}
@@ -346,11 +349,14 @@ func (p *Partition) handleLeaderMessage(node uint64, kind byte, r *wire.Decoder)
 	}
 	a := messageFromLeader{kind: kind, number: r.Uvarint()}
 	switch kind {
-	case msgMessage, msgLeaseExpired:
+	case msgMessage, msgReference, msgLeaseExpired:
 		a.term, a.Token, a.Offset = r.Uvarint(), partition.LeaseToken(r.Uvarint()), r.Uvarint()
-		if kind == msgLeaseExpired {
+		switch kind {
+		case msgLeaseExpired:
 			a.last = r.Byte() != 0
-		} else {
+		case msgReference:
+			p.resolveReference(&a, r)
+		default:
 			a.copyBody(r)
 			readDelivery(r, &a.Delivery)
 		}
@@ -412,12 +418,16 @@ func appendDelivery(b []byte, d *partition.Delivery) []byte {
 // copyBody replaces the remaining input of r with a copy that stays valid while the message waits
 // in the inbox.
 func (l *messageFromLeader) copyBody(r *wire.Decoder) {
-	if n := len(r.Rest); n < len(l.buf)/4 || n > len(l.buf) {
-		r.Rest = slices.Clone(r.Rest)
-		return
+	r.Rest = append(l.allocate(len(r.Rest)), r.Rest...)
+}
+
+// allocate returns an empty buffer with room for n bytes of the message.
+func (l *messageFromLeader) allocate(n int) []byte {
+	if n < len(l.buf)/4 || n > len(l.buf) {
+		return make([]byte, 0, n)
 	}
 	l.buf = shortBuffers.Get().(*shortBuffer)
-	r.Rest = append(l.buf[:0], r.Rest...)
+	return l.buf[:0]
 }
 
 // readDelivery decodes the output of appendDelivery. The byte slices in d alias the input of r.

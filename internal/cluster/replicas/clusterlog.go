@@ -34,6 +34,8 @@ type ClusterLog struct {
 	retrying    atomic.Bool // true while retryHandover has a timer pending
 	isRemoved   atomic.Bool // the log was deleted, and will not get a leader
 
+	shared atomic.Pointer[replog.Group] // local, for a state machine, which must not lock mu
+
 	mu       sync.Mutex
 	local    *replog.Group // this node's replica; nil if it has none
 	checking bool          // true while checkMembership has a timer pending
@@ -399,6 +401,12 @@ func (l *ClusterLog) CheckWritable() error {
 		return cmp.Or(l.checkQuorumSpace(local), local.CheckWritable())
 	}
 	return nil
+}
+
+// HasSent is replog.Group.HasSent of the local replica, or false.
+func (l *ClusterLog) HasSent(node, index uint64) bool {
+	local := l.shared.Load()
+	return local != nil && local.HasSent(node, index)
 }
 
 // Read implements ReplicatedLog.

@@ -151,8 +151,9 @@ func (l *ClusterLog) openReplica() error {
 	// replog/pace.go). Every node acts on the catalog's contents, so followers must apply its
 	// entries without delay.
 	c.Unpaced = l.group == catalog.Group
-	_, isPartition := l.machine.(PartitionMachine)
-	c.BorrowsData, c.HasFlowControl = isPartition, isPartition
+	if m, ok := l.machine.(PartitionMachine); ok {
+		c.BorrowsData, c.HasFlowControl, c.Received = true, true, m.Received
+	}
 	if m, ok := l.machine.(sessionMachine); ok {
 		c.Machine = leaderAwareDurableMachine{m, l}
 		c.PacedEarly, c.IsCostlyToMove = true, true
@@ -169,6 +170,7 @@ func (l *ClusterLog) openReplica() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.local = local
+	l.shared.Store(local)
 	if l.isOrphan() {
 		l.checkMembership(minOrphanCheckDelay)
 	}
@@ -180,6 +182,7 @@ func (l *ClusterLog) openReplica() error {
 func (l *ClusterLog) deleteReplica() error {
 	l.mu.Lock()
 	l.local = nil
+	l.shared.Store(nil)
 	l.leader = 0
 	l.term = 0
 	l.scheduleFlush()

@@ -84,6 +84,8 @@ type PartitionMachine interface {
 	// HandlePeerMessage handles a message of a kind that Peers does not handle itself. body is the
 	// part of the message after the Raft group number, and is valid only during the call.
 	HandlePeerMessage(node uint64, kind byte, body []byte)
+	// Received is replog.GroupConfig.Received.
+	Received(e replog.Entry)
 	// AnswerQuery returns the response to a Peers.Query from another node. If ok is false, no
 	// response is sent. It may block.
 	AnswerQuery(what byte, about []byte) (answer any, ok bool)

@@ -27,6 +27,7 @@ type Group struct {
 	borrows        bool
 	hasFlowControl bool
 	isCostlyToMove bool
+	received       func(Entry)
 	ended          chan struct{} // closed when the group has stopped
 
 	// These fields control how the replica uses the disk reserve, the space that is set aside for
@@ -43,6 +44,7 @@ type Group struct {
 	voters     atomic.Pointer[publishedVoters]
 	missed     atomic.Uint64 // highest index that was committed before it was sent to this voter
 	settings   atomic.Pointer[GroupSettings]
+	sent       sentEntries
 
 	// mu guards the pending input and the scheduling state. See scheduler.go.
 	mu struct {
@@ -130,7 +132,7 @@ func newGroup(h *Host, cfg GroupConfig) (*Group, error) {
 		host: h, id: cfg.ID, replica: cfg.Replica, machine: cfg.Machine, store: store,
 		ended: make(chan struct{}), appliedIndex: env.applied,
 		maxCommand: h.MaxCommand(), paceFrom: h.choosePaceFrom(cfg.Unpaced, cfg.PacedEarly), borrows: cfg.BorrowsData, reserveShare: cfg.ReserveShare,
-		hasFlowControl: cfg.HasFlowControl, isCostlyToMove: cfg.IsCostlyToMove,
+		hasFlowControl: cfg.HasFlowControl, isCostlyToMove: cfg.IsCostlyToMove, received: cfg.Received,
 	}
 	store.g = g
 	g.settings.Store(&cfg.Settings)
@@ -486,6 +488,7 @@ func (g *Group) send(m *raftpb.Message) {
 		return
 	}
 	if node := g.nodeOf(m.GetTo()); node != 0 {
+		g.sent.note(node, m)
 		g.host.opt.Transport.Send(node, g.id, m)
 	}
 }

@@ -182,9 +182,12 @@ type GroupConfig struct {
 	// HasFlowControl declares that the proposers limit what they have in flight. Proposals beyond
 	// Options.MaxUncommitted then wait in order, instead of failing with ErrBusy.
 	HasFlowControl bool
-	// IsCostlyToMove makes a leader wait patientTicks for a quorum that is down, instead of stepping
-	// down at once. It suits a group whose leader would have to unload and load much state.
+	// IsCostlyToMove makes a leader wait patientTicks for a quorum that is down, instead of
+	// stepping down at once. It suits a group whose leader must unload and load much state.
 	IsCostlyToMove bool
+	// Received, if not nil, is called by Host.Receive with each entry that a leader has sent from
+	// its own term. The entry may be a repeat, and may never be committed. See sententries.go.
+	Received func(Entry)
 	// ReserveShare returns how much of the reserved disk space the replica may use to store entries
 	// received from its leader. catchingUp is true if entries after the received ones are already
 	// committed. A worker calls the function while disk space is low, and the function must not
@@ -344,6 +347,7 @@ func (h *Host) Receive(node, group uint64, m *raftpb.Message) {
 	if from == nil {
 		from = h.newInbound(node)
 	}
+	g.reportReceived(m)
 	g.receive(receivedMessage{node: node, from: from, m: m, size: messageSize(m)})
 }
 

@@ -47,6 +47,7 @@ type Delivery struct {
 	// Count is the delivery count within the group; it is 1 for the first delivery.
 	Count     uint32
 	Isolation Isolation // the sink enforces it, because a client can have several memberships
+	Reference Reference
 	// Message points into memory that is reused after the offer.
 	Message Message
 }

@@ -223,7 +223,7 @@ func (d *Dispatcher) offer(c *groupDispatchState, m *GroupMember, it pendingDeli
 	n := d.leases.allocate()
 	l := &d.delivery
 	l.Member, l.Token, l.Offset, l.Time, l.Count = m.id, d.leases.token(n), it.offset, time, it.count+1
-	l.Isolation = d.isolationOf(c, it)
+	l.Isolation, l.Reference = d.isolationOf(c, it), Reference{d.batch.index, d.batch.run, d.batch.last}
 	verdict, why := Unroutable, NoRoute
 	switch {
 	case it.offset < d.firstOffsetFor(m): // m owns the message's key

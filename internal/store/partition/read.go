@@ -36,6 +36,24 @@ type lastReadBatch struct {
 	info  decodedBatchHeader
 	pos   uint32
 	at    int
+	last  int // byte offset of the message that decode has returned last
+}
+
+// A Reference locates a message in the log.
+type Reference struct {
+	Index   uint64 // of the entry
+	Command uint32 // position of the batch in the entry
+	At      int    // byte offset in the batch
+}
+
+// Decode reads the message from its batch, into which m then points. It returns false if the batch
+// has no message there.
+func (r *Reference) Decode(batch []byte, m *Message) bool {
+	info, ok := parseBatch(batch)
+	if ok = ok && r.At >= info.begin && r.At < len(batch); ok {
+		_, ok = m.decode(batch[r.At:], info.time)
+	}
+	return ok
 }
 
 // locate returns the offsetRun that contains a stored offset. It tries the position cached in p
@@ -103,7 +121,7 @@ func (b *lastReadBatch) decode(pos uint32, msg *Message) bool {
 	n, ok := msg.decode(b.data[b.at:], b.info.time)
 	if ok {
 		msg.Group = b.info.group
-		b.pos, b.at = b.pos+1, b.at+n
+		b.pos, b.last, b.at = b.pos+1, b.at, b.at+n
 	}
 	return ok
 }
