@@ -7,6 +7,7 @@ import (
 	"net/netip"
 	"reflect"
 	"runtime"
+	"slices"
 	"strings"
 	"testing"
 
@@ -120,11 +121,11 @@ func TestLoginTakesLittleMemory(t *testing.T) {
 	runtime.KeepAlive([]any{logins, rights, packed})
 }
 
-// A client must not be compared with a long list, nor a long client ID scanned, for each packet.
+// A client must not be compared with many patterns, nor a long client ID scanned, for each packet.
 func TestCostlyRuleSelectionIsCached(t *testing.T) {
 	for clients, id := range map[int]string{1000: "d", 1: strings.Repeat("d", 60_000)} {
 		node := new(Rules)
-		node.Set(rules.New([]*rules.Rule{{ClientMatch: rules.ClientMatch{Clients: make([]string, clients)}, Actions: rules.Publish}}, nil))
+		node.Set(rules.New([]*rules.Rule{{ClientMatch: rules.ClientMatch{Clients: slices.Repeat([]string{"other-*"}, clients)}, Actions: rules.Publish}}, nil))
 		publisher, subscriber := node.For(deviceIdentity(id)), node.For(deviceIdentity(id))
 		_ = publisher.Publish([]byte("t"), 0, false)
 		_, _ = subscriber.Subscribe("t", 0)

@@ -417,3 +417,26 @@ func TestParseNetworkUnmapsIPv4(t *testing.T) {
 		}
 	}
 }
+
+// A client is compared only with the rules that name its ID, however many others there are.
+func TestRulesOfOtherClientIDsAreNotScanned(t *testing.T) {
+	text := "rules:\n  - {clients: dev-7, users: eve, deny: all}\n"
+	for i := range 1000 {
+		text += fmt.Sprintf("  - {clients: dev-%d, allow: all, topics: [d/%d/#]}\n", i, i)
+	}
+	set, err := ParseYAML([]byte(text), "rules.yaml")
+	if err != nil {
+		t.Fatal(err)
+	}
+	if len(set.conditional) > 0 {
+		t.Errorf("each client is compared with %d rules", len(set.conditional))
+	}
+	for _, c := range []struct {
+		id, user, topic string
+		want            bool
+	}{{"dev-7", "ann", "d/7/a", true}, {"dev-7", "ann", "d/8/a", false}, {"dev-7", "eve", "d/7/a", false}, {"other", "ann", "d/7/a", false}} {
+		if got := set.For(&Client{ID: c.id, User: c.user}).Publish([]byte(c.topic), 1, false).Allowed; got != c.want {
+			t.Errorf("%+v: got %t", c, got)
+		}
+	}
+}

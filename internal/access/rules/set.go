@@ -20,7 +20,9 @@ type Set struct {
 	common ruleTrie // rules that apply to all clients
 	// byUser maps a username to the indexes of the rules whose only client condition is that exact
 	// name.
-	byUser      map[string][]int
+	byUser map[string][]int
+	// byClient maps a client ID to the indexes of the other rules that name only exact client IDs.
+	byClient    map[string][]int
 	conditional []int // indexes of all other rules with client conditions
 	// conditionalTrie holds the same rules for PublishDirectly, which checks their conditions.
 	conditionalTrie ruleTrie
@@ -56,7 +58,7 @@ const maxTrees = 4096
 // New returns a Set that checks the rules in the given order. The groups argument, which may be
 // nil, maps a username to groups that the user belongs to in addition to those in Client.Groups.
 func New(list []*Rule, groups map[string][]string) *Set {
-	s := &Set{rules: list, groups: groups, byUser: map[string][]int{}}
+	s := &Set{rules: list, groups: groups, byUser: map[string][]int{}, byClient: map[string][]int{}}
 	s.mu.trees = map[string]*ruleTrie{}
 	s.common.memo = make(verdictCache, sharedSlots)
 	for i, r := range list {
@@ -75,6 +77,10 @@ func New(list []*Rule, groups map[string][]string) *Set {
 			for _, u := range r.Users {
 				s.byUser[u] = append(s.byUser[u], i)
 			}
+		case len(r.Clients) > 0 && !slices.ContainsFunc(r.Clients, hasStar):
+			for _, id := range r.Clients {
+				s.byClient[id] = append(s.byClient[id], i)
+			}
 		default:
 			s.conditional = append(s.conditional, i)
 			s.conditionalTrie.add(indexedRule{order: i, rule: r})
@@ -87,8 +93,10 @@ func New(list []*Rule, groups map[string][]string) *Set {
 // onlyExactUsers reports whether the only condition is a list of usernames without wildcards.
 func (m *ClientMatch) onlyExactUsers() bool {
 	return len(m.Users) > 0 && len(m.Tenants)+len(m.Groups)+len(m.Clients)+len(m.Certificates)+len(m.Addresses)+len(m.Listeners)+len(m.Attributes) == 0 &&
-		m.Anonymous == Either && (m.exact || !slices.ContainsFunc(m.Users, func(u string) bool { return strings.Contains(u, "*") }))
+		m.Anonymous == Either && (m.exact || !slices.ContainsFunc(m.Users, hasStar))
 }
+
+func hasStar(pattern string) bool { return strings.Contains(pattern, "*") }
 
 // FirstUserRule returns the location of the first rule that names users or groups, or "" if there
 // is none. Such a rule works only if the node authenticates clients.
@@ -159,9 +167,11 @@ func (s *Set) selectRules(c *Client) *ClientRules {
 		c = &own
 	}
 	mine := slices.Clone(s.byUser[c.User])
-	for _, i := range s.conditional {
-		if s.rules[i].Includes(c) {
-			mine = append(mine, i)
+	for _, candidates := range [...][]int{s.byClient[c.ID], s.conditional} {
+		for _, i := range candidates {
+			if s.rules[i].Includes(c) {
+				mine = append(mine, i)
+			}
 		}
 	}
 	slices.Sort(mine)
@@ -312,7 +322,7 @@ const (
 func (s *Set) IsDirect(c *Client) bool {
 	isSmall := s.conditions <= maxDirectConditions && len(c.Groups)+len(c.Names) <= maxDirectNames && len(c.User)+len(c.ID) <= maxDirectIDSize
 	return isSmall && len(c.Rules)+len(c.Attributes) == 0 && isOneLevel(c.User) && isOneLevel(c.ID) &&
-		s.groups[c.User] == nil && s.byUser[c.User] == nil && s.userTries == nil
+		s.groups[c.User] == nil && s.byUser[c.User] == nil && s.byClient[c.ID] == nil && s.userTries == nil
 }
 
 // PublishDirectly returns the same verdict as s.For(c).Publish, but does not allocate or keep c.
