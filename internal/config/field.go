@@ -8,6 +8,7 @@ import (
 	"go/token"
 	"math"
 	"reflect"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -51,6 +52,7 @@ func readDocs(file *ast.File, docs map[string]string) {
 // A schemaField is a field of a schema struct: either a setting or a nested section.
 type schemaField struct {
 	key   string
+	index int // in its struct
 	value reflect.Value
 	tag   reflect.StructTag
 	doc   string
@@ -68,13 +70,29 @@ func (f *schemaField) inherit(section schemaField) {
 
 // fields returns the fields of the schema struct v, in source order.
 func fields(v reflect.Value) []schemaField {
-	t := v.Type()
-	all := make([]schemaField, 0, t.NumField())
+	all := slices.Clone(describeFields(v.Type()))
+	for i := range all {
+		all[i].value = v.Field(all[i].index)
+	}
+	return all
+}
+
+// fieldsByType caches the results of describeFields, which a large configuration needs for each of
+// its entries.
+var fieldsByType sync.Map
+
+// describeFields is like fields, without the values. The caller must not modify the result.
+func describeFields(t reflect.Type) []schemaField {
+	if known, ok := fieldsByType.Load(t); ok {
+		return known.([]schemaField)
+	}
+	var all []schemaField
 	for i := range t.NumField() {
 		if f := t.Field(i); f.IsExported() {
-			all = append(all, schemaField{key: f.Tag.Get("yaml"), value: v.Field(i), tag: f.Tag, doc: schemaDocs()[t.Name()+"."+f.Name]})
+			all = append(all, schemaField{key: f.Tag.Get("yaml"), index: i, tag: f.Tag, doc: schemaDocs()[t.Name()+"."+f.Name]})
 		}
 	}
+	fieldsByType.Store(t, all)
 	return all
 }
 
