@@ -17,7 +17,7 @@ import (
 // Quotas imposes no limits. In its methods, the parameter named "now" is the current monotonic time
 // in milliseconds.
 type Quotas struct {
-	list atomic.Pointer[[]*Quota] // in matching order
+	list atomic.Pointer[quotaList]
 
 	mu       sync.Mutex
 	accounts map[subject]*account  // guarded by mu
@@ -155,11 +155,11 @@ func (q *Quotas) Set(list []*Quota) {
 		a.credit[Messages].Store(0)
 		a.credit[Bytes].Store(0)
 	}
-	q.list.Store(&list)
+	q.list.Store(newQuotaList(list))
 }
 
 // Empty reports whether no quotas are configured.
-func (q *Quotas) Empty() bool { return q == nil || len(*q.list.Load()) == 0 }
+func (q *Quotas) Empty() bool { return q == nil || len(q.list.Load().all) == 0 }
 
 // For returns the quota that applies to a client, or nil if none does. A quota that has only tenant
 // limits applies in addition to the result, and is the result only if no other quota matches.
@@ -168,7 +168,7 @@ func (q *Quotas) For(p *access.ClientIdentity) (found *Quota) {
 		return nil
 	}
 	c := p.RulesClient()
-	for _, one := range *q.list.Load() {
+	for _, one := range q.list.Load().forTenant(p.Tenant) {
 		switch {
 		case !one.Includes(c):
 		case !one.limitsOnlyTenants():
@@ -187,7 +187,7 @@ func (q *Quotas) forTenant(p *access.ClientIdentity) *Quota {
 		return nil
 	}
 	c := p.RulesClient()
-	for _, one := range *q.list.Load() {
+	for _, one := range q.list.Load().forTenant(p.Tenant) {
 		if one.limitsTenantTraffic() && len(one.Clients) == 0 && one.Includes(c) {
 			return one
 		}

@@ -15,7 +15,7 @@ func (q *Quotas) findForTenant(t tenant.ID, test func(*Quota) bool) *Quota {
 	if q.Empty() || t == "" {
 		return nil
 	}
-	for _, one := range *q.list.Load() {
+	for _, one := range q.list.Load().forTenant(t) {
 		rest := one.ClientMatch
 		rest.Tenants = nil
 		if test(one) && rest.MatchesAll() && one.Includes(&rules.Client{Tenant: string(t)}) {
@@ -44,7 +44,7 @@ func (q *Quotas) TrafficOf(t tenant.ID) *Quota {
 
 // LimitsSessions reports whether TenantStorage.LimitsSessions is true for any quota.
 func (q *Quotas) LimitsSessions() bool {
-	return !q.Empty() && slices.ContainsFunc(*q.list.Load(), func(one *Quota) bool { return one.Storage.LimitsSessions() })
+	return !q.Empty() && q.list.Load().limitsSessions
 }
 
 // RecordHit counts that a limit of the named quota was reached.
