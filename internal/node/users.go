@@ -166,7 +166,8 @@ func (n *Node) explainFileChange() string {
 func (n *Node) storeUsers(ctx context.Context, changes string) error {
 	d := n.applied.created
 	w := catalog.WriteConfigDocument{Name: catalog.Users, ConfigDocument: catalog.ConfigDocument{Text: changes, Version: d.Version + 1}}
-	w.Append = len(d.Text) >= users.LargeFileSize && d.TailSize+len(changes) < len(d.Text)
+	// Rewriting all users only when the changes are as large keeps the mean cost constant.
+	w.Append = d.TailSize+len(changes) < len(d.Text)
 	if !w.Append {
 		w.Text = users.Compact(d.Text, append(slices.Clip(d.Tail), changes)...)
 	}

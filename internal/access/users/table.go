@@ -8,8 +8,7 @@ import (
 	"github.com/tidwall/btree/v2"
 )
 
-// LargeFileSize is the size in bytes from which a change is appended to the users instead of
-// replacing them all. That is about 8,000 users.
+// LargeFileSize is the size in bytes of a password file with about 8,000 users.
 const LargeFileSize = 1 << 20
 
 // Table is an immutable snapshot of the users in effect. It is safe for concurrent use, but
