@@ -15,6 +15,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/millrace-mq/millrace/internal/access"
+	"github.com/millrace-mq/millrace/internal/access/rules"
 	"github.com/millrace-mq/millrace/internal/node/admin"
 	"github.com/millrace-mq/millrace/internal/node/configuration"
 	"github.com/millrace-mq/millrace/internal/platform/textfile"
@@ -135,13 +136,14 @@ func (t *accessTestOptions) evaluateFiles(ctx context.Context, usesNode bool) (d
 	if err == nil && file != "" {
 		text, err = textfile.Read(file)
 	}
-	if err == nil && file != "" { // Evaluate tolerates ambiguous rules
-		_, err = access.ParseRules(text, file)
+	var set *rules.Set
+	if err == nil && file != "" {
+		set, err = access.ParseRules(text, file)
 	}
 	if err != nil {
 		return d, err
 	}
-	return t.Evaluate(file, string(text))
+	return t.Evaluate(file, set), nil
 }
 
 // fetchUser completes the query with what the running node knows about the user.

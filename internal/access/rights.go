@@ -44,6 +44,9 @@ func ParseRules(text []byte, path string) (*rules.Set, error) {
 	return rules.ParseACL(text, path)
 }
 
+// FromFile returns the last argument of Set.
+func (r *Rules) FromFile() *rules.Set { return r.current.Load() }
+
 // Set replaces the rules, with immediate effect on all Rights. A nil set means that there are no
 // rules.
 func (r *Rules) Set(s *rules.Set) { r.current.Store(s) }

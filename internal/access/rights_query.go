@@ -66,41 +66,35 @@ func (q *PermissionQuery) AddUser(f *users.File) {
 	}
 }
 
-// Evaluate checks the query against the text of a rules file. If file is "", a node with users
+// Evaluate checks the query against the rules of the named file. If set is nil, a node with users
 // applies rules.Defaults, and any other node allows everything.
-func (q *PermissionQuery) Evaluate(file, text string) (d Decision, err error) {
+func (q *PermissionQuery) Evaluate(file string, set *rules.Set) (d Decision) {
 	name := cmp.Or(q.Publish, q.Receive, SubscribeOperation(q.Subscribe, 0).Topic)
 	switch {
 	case q.Client.Tenant == "" && tenant.IsGlobal(name):
-		return Decision{Why: ErrOutsideTenants.Reason}, nil
+		return Decision{Why: ErrOutsideTenants.Reason}
 	case q.Superuser:
-		return Decision{Allowed: true, Why: q.Client.User + " is a superuser"}, nil
+		return Decision{Allowed: true, Why: q.Client.User + " is a superuser"}
 	case q.External:
 		static := *q
 		static.External, d.Why = false, "no ACL rules are configured"
-		if file != "" {
-			d, err = static.Evaluate(file, text)
+		if set != nil {
+			d = static.Evaluate(file, set)
 		}
 		d.Why += "; this test does not query the HTTP service or PostgreSQL, which can change the result"
-		return d, err
-	case file == "" && !q.HasUsers:
-		return Decision{Allowed: true, Why: "no users and no ACL rules (access.rules) are configured, so every connected client has full access"}, nil
+		return d
+	case set == nil && !q.HasUsers:
+		return Decision{Allowed: true, Why: "no users and no ACL rules (access.rules) are configured, so every connected client has full access"}
 	}
-	set := rules.Defaults
-	if file != "" {
-		set, err = ParseRules([]byte(text), file)
-	}
-	if set == nil {
-		return d, err
-	}
+	set = cmp.Or(set, rules.Defaults)
 	client := q.Client
 	client.Tenant = string(tenantID(client.Tenant))
 	verdict, part := q.decide(set.For(&client))
 	if prefix := rules.ProtectedPrefix(name); verdict.Rule == nil && prefix != "" {
-		return Decision{Why: "no rule in " + file + " allows it; only a rule that names " + prefix + " can"}, nil
+		return Decision{Why: "no rule in " + file + " allows it; only a rule that names " + prefix + " can"}
 	}
 	if verdict.Rule == nil {
-		return Decision{Why: "no rule in " + file + " allows it"}, nil
+		return Decision{Why: "no rule in " + file + " allows it"}
 	}
 	d = Decision{Allowed: verdict.Allowed, Part: verdict.Allowed && part, Rule: verdict.Rule.Place, Why: verdict.Rule.Place + " denies it"}
 	if d.Allowed {
@@ -109,7 +103,7 @@ func (q *PermissionQuery) Evaluate(file, text string) (d Decision, err error) {
 	if d.Part {
 		d.Why += ", but the client receives only the messages that the rules allow"
 	}
-	return d, nil
+	return d
 }
 
 func (q *PermissionQuery) decide(v *rules.ClientRules) (verdict rules.Verdict, part bool) {

@@ -67,7 +67,10 @@ func (n *Node) parseStoredRules(f configuration.AccessFile) (*rules.Set, error) 
 // and rechecks the clients. After an error, nothing has changed. The caller must hold n.reload.
 func (n *Node) applyAccess(cfg *config.Config, unavailable map[string]error, state *configuration.State) error {
 	next := n.readAccess(state)
-	set, err := n.parseStoredRules(next.rules)
+	set, err := n.access.rules.FromFile(), error(nil)
+	if set == nil || next.rules != n.applied.rules {
+		set, err = n.parseStoredRules(next.rules)
+	}
 	if err == nil {
 		err = n.setAccess(next, func() error { return n.access.reload(cfg, unavailable, next.userSource(), set) })
 	}

@@ -332,7 +332,6 @@ func (a *api) testPermissions(_ context.Context, q *Question) (v Verdict, err er
 	}
 	asked.HasUsers, asked.External = a.Users.HasLoginMethods(), a.Users.HasAuthorizationSources()
 	asked.AddUser(a.Users.CopyUsers())
-	f := a.Config.Read().Files[configuration.RulesKey]
-	d, err := asked.Evaluate(f.Name, f.Text)
-	return Verdict{Allowed: d.Allowed, Partial: d.Part, Rule: d.Rule, Why: d.Why}, err
+	d := asked.Evaluate(a.Config.Read().Files[configuration.RulesKey].Name, a.Rules.FromFile())
+	return Verdict{Allowed: d.Allowed, Partial: d.Part, Rule: d.Rule, Why: d.Why}, nil
 }
