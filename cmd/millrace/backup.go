@@ -10,6 +10,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -17,6 +18,7 @@ import (
 	"github.com/millrace-mq/millrace"
 	"github.com/millrace-mq/millrace/internal/node/admin"
 	"github.com/millrace-mq/millrace/internal/node/configuration"
+	"github.com/millrace-mq/millrace/internal/platform/clock"
 	"github.com/millrace-mq/millrace/internal/platform/vfs"
 )
 
@@ -234,6 +236,24 @@ type progressLine struct {
 
 func newProgressLine(w io.Writer, what string) *progressLine {
 	return &progressLine{w: w, label: what, terminal: isTerminal(w) && os.Getenv("TERM") != "dumb"}
+}
+
+// showElapsed displays the duration of an operation whose progress is unknown, from its second
+// second on. Nothing else may write to the terminal before the first call of hide has returned.
+func showElapsed(w io.Writer, what string) (hide func()) {
+	p, began := newProgressLine(w, what), time.Now()
+	ctx, cancel := context.WithCancel(context.Background())
+	var showing sync.WaitGroup
+	showing.Go(func() {
+		for clock.Sleep(ctx, time.Second) {
+			p.showText("%s: %s", what, time.Since(began).Round(time.Second))
+		}
+		p.erase()
+	})
+	return func() {
+		cancel()
+		showing.Wait()
+	}
 }
 
 // showBytes displays progress in bytes. It redraws at most every 200 ms, so it is cheap to call

@@ -9,6 +9,7 @@ import (
 	"net/http"
 	"net/url"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -201,9 +202,18 @@ func (a *adminCommand) printHistory(filter string, since, until *pastTimeFlag, l
 		}
 	}
 	asked := v.Encode()
-	v.Set("limit", "1000")
+	const pageSize = 1000
+	v.Set("limit", strconv.Itoa(min(cmp.Or(last, pageSize), pageSize)))
+	hide := showElapsed(a.errs, "searching the history")
+	defer hide()
 	if last == 0 {
-		err := eachPage(a.ctx, &a.adminFlags, historyPath, "after", v, func(list []admin.PastMessage) (bool, error) { return true, a.printMessages(list) })
+		err := eachPage(a.ctx, &a.adminFlags, historyPath, "after", v, func(list []admin.PastMessage) (bool, error) {
+			if len(list) > 0 {
+				hide()
+			}
+			return true, a.printMessages(list)
+		})
+		hide()
 		if err == nil {
 			a.warnAboutGaps(asked)
 		}
@@ -215,6 +225,7 @@ func (a *adminCommand) printHistory(filter string, since, until *pastTimeFlag, l
 		all = append(all, list[:min(len(list), last-len(all))]...)
 		return len(all) < last, nil
 	})
+	hide()
 	slices.Reverse(all)
 	err = errors.Join(err, a.printMessages(all))
 	if err == nil {

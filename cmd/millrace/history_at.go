@@ -27,6 +27,9 @@ func (a *adminCommand) historyAt(filter string, at *pastTimeFlag) error {
 	if under := fixed[:strings.LastIndex(fixed, "/")+1]; under != "" {
 		v.Set("under", under)
 	}
+	if !strings.ContainsAny(filter, "+#") {
+		v.Set("topic", filter)
+	}
 	var gaps []admin.Gap
 	for {
 		var tree admin.TopicTree

@@ -46,6 +46,7 @@ func TestHistoryAtPrintsLastMessagePerTopic(t *testing.T) {
 	times := regexp.MustCompile(`(?m)^\S+ \S+  `)
 	for words, want := range map[string]string{
 		"a/b/# --at 2999-01-01": "a/b  1\na/b/c  3\n",
+		"a/b --at 2999-01-01":   "a/b  1\n",
 		"+/bb --at 2999-01-01":  "a/bb  4\n",
 		"z/+ --at 2999-01-01":   "z/1  large\nz/2  large\n",
 		"# --at 1h":             "",

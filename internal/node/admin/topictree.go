@@ -44,6 +44,7 @@ func (a *api) registerTopicEndpoints() {
 func (a *api) topicTree(ctx context.Context, in *struct {
 	Under    string    `query:"under" doc:"Topic prefix with a trailing slash. If omitted, lists all topics."`
 	Contains string    `query:"contains" doc:"Only topics that contain this text after the prefix given in 'under'. Case-insensitive."`
+	Topic    string    `query:"topic" doc:"Only the topic with this name."`
 	Depth    int       `query:"depth" minimum:"0" default:"0" doc:"Number of topic levels to list below the prefix given in 'under'. 0 lists all levels."`
 	At       time.Time `query:"at" doc:"Point in time to query. Defaults to now."`
 	Paging
@@ -54,6 +55,9 @@ func (a *api) topicTree(ctx context.Context, in *struct {
 	clock := a.Queues.Clock()
 	now := clock.Now()
 	q := &history.TopicTreeQuery{Under: in.Under, Contains: in.Contains, Depth: in.Depth, Until: now + 1, Limit: in.Limit}
+	if in.Topic != "" {
+		q.Names = []string{in.Topic}
+	}
 	if !in.At.IsZero() {
 		q.Until = a.pastTime(in.At) + 1
 	}
@@ -105,6 +109,9 @@ const maxRetainedNames, maxRetainedPayloads = 512 << 10, 1 << 20
 // reported as a gap.
 func (nc *NodeComponents) addRetainedTopics(q *history.TopicTreeQuery) map[string]*history.PastMessage {
 	all, size, filter := map[string]*history.PastMessage{}, 0, q.Under+"#"
+	if len(q.Names) == 1 {
+		filter = q.Names[0]
+	}
 	if topic.ValidateFilter([]byte(filter), 0) != nil || message.Reserved([]byte(filter)) {
 		return nil
 	}
