@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"net/url"
 	"slices"
 	"strings"
 	"testing"
@@ -567,5 +568,32 @@ func TestTenantIsBilledForWhatItPublishes(t *testing.T) {
 		} else if time.Now().After(end) {
 			t.Fatal(body)
 		}
+	}
+}
+
+// The pages of one list share a survey, which neither a tenant's key nor a new list may get.
+func TestPagesOfTenants(t *testing.T) {
+	const token = "a token of the administrator"
+	r := newTenantRig(t, func(c *config.Config) { c.Admin.Token = token })
+	var key admin.APIKey
+	if _, body := r.request(token, `POST keys/k {"role": "viewer", "tenant": "a"}`); json.Unmarshal([]byte(body), &key) != nil {
+		t.Fatal(body)
+	}
+	list := func(token, query string) (page admin.Page[admin.Tenant]) {
+		if _, body := r.request(token, "GET tenants?"+query); json.Unmarshal([]byte(body), &page) != nil {
+			t.Fatal(body)
+		}
+		return page
+	}
+	next := "after=" + url.QueryEscape(list(token, "limit=1").Next)
+	if page := list(token, next); len(page.Items) == 0 || page.Items[0].Name != "b" {
+		t.Errorf("the second page: %+v", page)
+	}
+	if page := list(key.Token, next); len(page.Items) != 0 {
+		t.Errorf("the second page for the first tenant's key: %+v", page)
+	}
+	r.join(persistentLogin("door", "anna"))
+	if page := list(token, "limit=1"); page.Items[0].Clients != 1 {
+		t.Errorf("a new list is stale: %+v", page)
 	}
 }

@@ -11,6 +11,7 @@ import (
 	"sort"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/danielgtaylor/huma/v2"
@@ -28,10 +29,11 @@ type api struct {
 	Options
 	huma           huma.API
 	router         *router
-	largeBodySlots [Admin + 1]chan struct{} // per-role semaphore for requests with large bodies
-	tenantSlots    chan struct{}            // the same for the keys of tenants
-	slotOfTenant   sync.Map                 // by tenant.ID, a semaphore with one slot
-	updateSlot     chan struct{}            // see beginUpdate
+	largeBodySlots [Admin + 1]chan struct{}     // per-role semaphore for requests with large bodies
+	tenantSlots    chan struct{}                // the same for the keys of tenants
+	slotOfTenant   sync.Map                     // by tenant.ID, a semaphore with one slot
+	updateSlot     chan struct{}                // see beginUpdate
+	pagedTenants   atomic.Pointer[tenantSurvey] // see surveyLifetime
 }
 
 // beginUpdate waits until no other read-modify-write update is in progress. That can take long,

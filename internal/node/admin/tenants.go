@@ -104,7 +104,11 @@ type tenantSurvey struct {
 	queues    map[tenant.ID][]*queues.Queue
 	deletions map[tenant.ID]TenantDeletion
 	missing   []string
+	names     []tenant.ID // sorted; only for a list
 }
+
+// surveyLifetime is how long the further pages of a list use the survey of its first page.
+const surveyLifetime = 2 * time.Second
 
 // surveyTenants describes the tenant named only, or all tenants if that is empty.
 func (a *api) surveyTenants(ctx context.Context, only tenant.ID) (*tenantSurvey, error) {
@@ -193,15 +197,26 @@ func (a *api) listTenants(ctx context.Context, in *struct {
 	Search string `query:"search" doc:"Only tenants whose name contains this text, ignoring case."`
 	Paging
 }) (page Page[Tenant], err error) {
-	s, err := a.surveyTenants(ctx, callerFromContext(ctx).tenant)
-	if err != nil {
-		return page, err
+	only, s := callerFromContext(ctx).tenant, a.pagedTenants.Load()
+	isFresh := s == nil || only != "" || in.After == ""
+	if isFresh {
+		if s, err = a.surveyTenants(ctx, only); err != nil {
+			return page, err
+		}
+		s.names = slices.Sorted(maps.Keys(s.tenants))
 	}
 	isOmitted := func(id tenant.ID) bool {
 		return !strings.Contains(strings.ToLower(string(id)), strings.ToLower(in.Search))
 	}
-	names := slices.DeleteFunc(slices.Sorted(maps.Keys(s.tenants)), isOmitted)
+	names := s.names
+	if in.Search != "" {
+		names = slices.DeleteFunc(slices.Clone(names), isOmitted)
+	}
 	some := paginate(names, &in.Paging, func(id tenant.ID) string { return string(id) })
+	if isFresh && only == "" && some.Next != "" {
+		a.pagedTenants.Store(s)
+		time.AfterFunc(surveyLifetime, func() { a.pagedTenants.CompareAndSwap(s, nil) })
+	}
 	page = Page[Tenant]{Items: []Tenant{}, Next: some.Next, Missing: s.missing}
 	for _, id := range some.Items {
 		page.Items = append(page.Items, s.describe(id))
