@@ -57,10 +57,10 @@ type transportCodec interface {
 // clientGroupState is the runtime state of a ClientGroup.
 type clientGroupState struct {
 	ClientGroup
-	first   uint32 // index of the group's first client in eventLoop.clients
-	filler  []byte
-	checker *deliveryChecker // nil if received messages are not checked
-	pubs    []publisher
+	first    uint32 // index of the group's first client in eventLoop.clients
+	readings Readings
+	checker  *deliveryChecker // nil if received messages are not checked
+	pubs     []publisher
 }
 
 // eventLoop drives all clients of one worker on a single thread.
@@ -179,11 +179,12 @@ func (e *eventLoop) populate() {
 			g.checker = newDeliveryChecker(&g.ClientGroup, e.plan.Publishers, e.plan.Topics)
 		}
 	}
+	readings := NewReadings(max(0, e.payload()-stampSize))
 	for i := range e.groups {
 		if g := &e.groups[i]; g.Publisher {
 			e.populatePublishers(g)
 		}
-		e.groups[i].filler = filler(e.payload())
+		e.groups[i].readings = readings
 	}
 }
 

@@ -1,7 +1,6 @@
 package bench
 
 import (
-	"bytes"
 	"strconv"
 
 	"github.com/millrace-mq/millrace/mqtt"
@@ -27,9 +26,9 @@ func formatStatusTopic(base string, device int) string {
 
 // makeFleetPayload returns the payload of a device's will or of a broadcast.
 func makeFleetPayload(g *clientGroupState, device int, due int64) []byte {
-	b := make([]byte, stampSize, stampSize+len(g.filler))
+	b := make([]byte, stampSize)
 	putStamp(b, uint32(device), 0, due)
-	return append(b, g.filler...)
+	return append(b, g.readings.Of(uint32(device), 0)...)
 }
 
 // publishFromBackEnd publishes a message if the back end is connected.
@@ -114,7 +113,7 @@ func (s *eventStage) step(now int64) (int64, bool) {
 
 // recordMessage counts a broadcast or a will, unless it is a duplicate or from an earlier event.
 func (s *eventStage) recordMessage(c *client, payload []byte) {
-	if len(payload) < stampSize || !bytes.Equal(payload[stampSize:], s.group.filler) {
+	if !s.group.readings.isIntact(payload) {
 		s.e.errors["received a corrupt broadcast message or will message"]++
 		return
 	}

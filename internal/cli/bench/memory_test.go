@@ -59,7 +59,7 @@ func TestDeliveryAllocatesNothing(t *testing.T) {
 	g.ClientGroup = ClientGroup{Count: 1, Subscribe: "all", Publisher: true, QoS: 1, Base: "b", Payload: 64}
 	e.plan.Publishers = 1
 	g.checker = newDeliveryChecker(&g.ClientGroup, 1, 1)
-	g.filler = filler(64)
+	g.readings = NewReadings(64 - stampSize)
 	e.populatePublishers(g)
 	e.stage = &Stage{}
 	p := &g.pubs[0]

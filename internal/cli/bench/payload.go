@@ -1,14 +1,16 @@
 package bench
 
 import (
+	"bytes"
 	"encoding/binary"
+	"fmt"
+	"math/rand/v2"
 
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
 // stampSize is the size in bytes of the header at the start of every payload. The header holds the
-// publisher number, sequence number and scheduled send time. The rest of the payload is the same in
-// all messages.
+// publisher number, sequence number and scheduled send time. The rest is one of the Readings.
 const stampSize = 16
 
 func putStamp(b []byte, publisher, seq uint32, due int64) {
@@ -21,19 +23,45 @@ func stamp(b []byte) (publisher, seq uint32, due int64) {
 	return binary.BigEndian.Uint32(b), binary.BigEndian.Uint32(b[4:]), int64(binary.BigEndian.Uint64(b[8:]))
 }
 
-// filler returns the part of the payload that follows the 16-byte header. The bytes are
-// pseudorandom for two reasons: they compress poorly, and the payload check fails if the broker
-// delivers them at the wrong offset.
-func filler(payload int) []byte {
-	b := make([]byte, max(0, payload-stampSize))
-	x := uint32(2463534242)
-	for i := range b {
-		x ^= x << 13
-		x ^= x >> 17
-		x ^= x << 5
-		b[i] = byte(x)
+// Readings are JSON documents of one size with random values, so that they compress as real
+// telemetry does. They are the same in every process.
+type Readings [][]byte
+
+// NewReadings returns readings of the given size in bytes. Together they exceed the block that the
+// history compresses at once.
+func NewReadings(size int) Readings {
+	const totalBytes, maxCount = 2 << 20, 8191
+	names := [...]string{"voltage", "current", "power", "energy", "temperature", "frequency"}
+	random, all := rand.New(rand.NewPCG(1, 2)), make(Readings, min(maxCount, totalBytes/(size+1)|1))
+	for i := range all {
+		b := fmt.Appendf(nil, `{"serial":"%016x","values":[`, random.Uint64())
+		for n := 0; ; n++ {
+			value := fmt.Sprintf(`{"name":%q,"phase":%d,"value":%.3f},`, names[n%len(names)], n/len(names), random.Float64()*400)
+			if len(b)+len(value) >= size {
+				break
+			}
+			b = append(b, value...)
+		}
+		if b = append(bytes.TrimSuffix(b, []byte(",")), "]}"...); len(b) > size {
+			b = fmt.Append(nil, random.Uint64()|1<<63) // a number is JSON at any length
+		}
+		all[i] = append(b, bytes.Repeat([]byte(" "), max(0, size-len(b)))...)[:size]
 	}
-	return b
+	return all
+}
+
+// Of returns the reading of a publisher's message with a sequence number.
+func (r Readings) Of(publisher, seq uint32) []byte {
+	return r[(publisher*2654435761+seq)%uint32(len(r))]
+}
+
+// isIntact reports whether a payload consists of a stamp and the reading that belongs to it.
+func (r Readings) isIntact(payload []byte) bool {
+	if len(payload) < stampSize {
+		return false
+	}
+	publisher, seq, _ := stamp(payload)
+	return bytes.Equal(payload[stampSize:], r.Of(publisher, seq))
 }
 
 // parseFixedHeader parses an MQTT fixed header. The returned size is 0 if the header is incomplete

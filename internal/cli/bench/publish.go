@@ -169,7 +169,7 @@ func (e *eventLoop) appendMessage(dst []byte, g *clientGroupState, p *publisher,
 	}
 	var s [stampSize]byte
 	putStamp(s[:], uint32(g.First+index), p.seq-1, due)
-	return append(append(dst, s[:]...), g.filler...)
+	return append(append(dst, s[:]...), g.readings.Of(uint32(g.First+index), p.seq-1)...)
 }
 
 // addInflight records the next message as unconfirmed. It grows the ring buffer if it is full.

@@ -1,7 +1,6 @@
 package bench
 
 import (
-	"bytes"
 	"encoding/binary"
 
 	"github.com/millrace-mq/millrace/mqtt"
@@ -145,7 +144,7 @@ func (e *eventLoop) handlePublish(c *client, g *clientGroupState, first byte, bo
 	if first>>1&3 != g.QoS {
 		e.errors[qosNames[first>>1&3]+" message received, but the scenario uses a different QoS"]++
 	}
-	if len(payload) < stampSize || !bytes.Equal(payload[stampSize:], g.filler) {
+	if !g.readings.isIntact(payload) {
 		g.checker.Corrupt++
 		return
 	}

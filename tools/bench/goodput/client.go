@@ -56,7 +56,7 @@ func (c *client) probe(t *netpoll.Turn) {
 		return
 	}
 	c.probedAt = time.Now()
-	c.publish(t, c.load.prefix, c.load.payload)
+	c.publish(t, c.load.prefix, c.load.readings[0])
 }
 
 func (c *client) noteQuietWait() {
@@ -98,7 +98,7 @@ func (c *client) handle(t *netpoll.Turn, kind mqtt.Type, body []byte) error {
 		id := binary.BigEndian.Uint16(body[2+binary.BigEndian.Uint16(body):])
 		if l.hasResults && !c.isCollector {
 			c.jobs = append(c.jobs, id)
-			c.publish(t, "results/", l.payload[:64])
+			c.publish(t, "results/", l.readings[0][:64])
 		} else {
 			c.acknowledge(t, id)
 		}

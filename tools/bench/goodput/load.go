@@ -4,11 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"net"
 	"sync/atomic"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/cli/bench"
 	"github.com/millrace-mq/millrace/internal/cli/chaos"
 	"github.com/millrace-mq/millrace/internal/platform/clock"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
@@ -38,10 +38,10 @@ const (
 // workers.
 type load struct {
 	workload
-	o       *options
-	pollers [2]*netpoll.Poller
-	cancel  context.CancelFunc
-	payload []byte
+	o        *options
+	pollers  [2]*netpoll.Poller
+	cancel   context.CancelFunc
+	readings bench.Readings
 
 	rate atomic.Int64 // offered messages per second
 
@@ -56,10 +56,7 @@ type load struct {
 }
 
 func startLoad(ctx context.Context, o *options, nodes []*chaos.Node) (_ *load, err error) {
-	l := &load{workload: workloads[o.consumers], o: o, payload: make([]byte, payloadSize), tickedAt: time.Now()}
-	for i := range l.payload {
-		l.payload[i] = byte('a' + rand.IntN(16))
-	}
+	l := &load{workload: workloads[o.consumers], o: o, readings: bench.NewReadings(payloadSize), tickedAt: time.Now()}
 	for i := range l.pollers {
 		if l.pollers[i], err = netpoll.New(netpoll.Options{Loops: 1}); err != nil {
 			return nil, err
@@ -125,7 +122,7 @@ func (l *load) tick(t *netpoll.Turn) {
 		d := l.devices[l.next%len(l.devices)]
 		l.next++
 		for range min(batch, l.o.window-d.unanswered) {
-			d.publish(t, l.prefix, l.payload)
+			d.publish(t, l.prefix, l.readings.Of(uint32(l.next), uint32(d.packetID)))
 		}
 		t.FlushIfFull()
 	}

@@ -12,20 +12,24 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/cli/bench"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
 const (
-	socketsPerNode = 8    // so that the devices spread over a node's event loops
-	maxConnecting  = 1000 // devices that the step "connect" connects at the same time
-	sendInterval   = time.Millisecond
-	packetSpace    = 256 // bytes; enough for any packet other than telemetry
-	telemetrySize  = 1024
+	socketsPerNode  = 8    // so that the devices spread over a node's event loops
+	maxConnecting   = 1000 // devices that the step "connect" connects at the same time
+	sendInterval    = time.Millisecond
+	packetSpace     = 256 // bytes; enough for any packet other than telemetry
+	telemetrySize   = 1024
+	telemetryHeader = 16 // bytes for the time and the sequence number
 	// closeRate is the number of devices of a failed socket that notice it per sendInterval. All at
 	// once would stall this process, which would count as the broker's latency.
 	closeRate = 20
 )
+
+var readings = bench.NewReadings(telemetrySize - telemetryHeader)
 
 // fleet runs the multiplexed devices on one event loop. They are spread over all members, but only
 // the devices of healthy nodes exchange commands.
@@ -217,6 +221,7 @@ func (f *fleet) sendCommand(t *netpoll.Turn, due time.Time) {
 func (f *fleet) sendTelemetry(t *netpoll.Turn, due time.Time) {
 	f.telemetry.started.Add(1)
 	if d := f.pick(); d != nil {
+		copy(f.report[telemetryHeader:], readings.Of(0, uint32(f.reportCount)))
 		binary.BigEndian.PutUint64(f.report[8:], f.reportCount)
 		f.reportCount++
 		d.publish(t, telemetryTopic(muxIDPrefix), d.number, f.report[:], due)

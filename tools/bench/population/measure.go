@@ -134,8 +134,24 @@ func (r *result) print(format string) error {
 		fmt.Fprintf(&b, "\n  %-16s %7d of %-7d p50 %6.1f  p99 %7.1f  max %7.1f ms  closed %d  missing sessions %d",
 			p.Name, p.Completed, p.Started, p.P50, p.P99, p.Max, p.Closed, p.Missing)
 	}
-	_, err := fmt.Println(b.String())
+	_, err := fmt.Println(b.String() + r.describeCost())
 	return err
+}
+
+// describeCost returns a line with the cost of all nodes for each message of telemetry, or "".
+func (r *result) describeCost() string {
+	i := slices.IndexFunc(r.Probes, func(p probeResult) bool { return p.Name == "telemetry" && p.Completed > 0 })
+	if i < 0 {
+		return ""
+	}
+	var cpu, calls, wakeUps, syncs, sent, busiest float64
+	for _, n := range r.Nodes {
+		cpu, calls, wakeUps, syncs = cpu+n.CPU, calls+n.Calls, wakeUps+n.WakeUps, syncs+n.Syncs
+		sent, busiest = sent+n.PeerBytes, max(busiest, n.PeerBytes)
+	}
+	messages := float64(r.Probes[i].Completed)
+	return fmt.Sprintf("\n  %-16s %.0f µs CPU time, %.2f reads and writes, %.2f wake-ups, %.3f syncs; %.2f bytes sent per payload byte, %.2f by the busiest node",
+		"per message", 1e6*cpu/messages, calls/messages, wakeUps/messages, syncs/messages, sent/messages/telemetrySize, busiest/messages/telemetrySize)
 }
 
 // awaitCount waits until count reaches want, and logs the progress. It fails if the count stalls.

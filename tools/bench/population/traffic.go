@@ -2,21 +2,27 @@ package main
 
 import (
 	"context"
+	"fmt"
 	"io/fs"
+	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 )
 
-// traffic holds a node's counters of disk and network use.
+// traffic holds a node's counters of disk, network and kernel use.
 type traffic struct {
 	LogBytes  float64 `json:"log_written_bytes"`
 	Syncs     float64 `json:"log_syncs"`
 	PeerBytes float64 `json:"sent_to_peers_bytes"`
+	// Calls counts the system calls that read or write, and WakeUps the times that a thread slept.
+	Calls   float64 `json:"read_write_calls"`
+	WakeUps float64 `json:"wake_ups"`
 }
 
 func (t traffic) since(before traffic) traffic {
-	return traffic{t.LogBytes - before.LogBytes, t.Syncs - before.Syncs, t.PeerBytes - before.PeerBytes}
+	return traffic{t.LogBytes - before.LogBytes, t.Syncs - before.Syncs, t.PeerBytes - before.PeerBytes, t.Calls - before.Calls, t.WakeUps - before.WakeUps}
 }
 
 // readTraffic returns the node's counters, or zeros if the node does not respond.
@@ -34,7 +40,24 @@ func (n *node) readTraffic(ctx context.Context) (t traffic) {
 			t.PeerBytes += value
 		}
 	}
+	process := fmt.Sprint("/proc/", n.process.Pid)
+	t.Calls, t.WakeUps = sumCounters(process+"/io", "syscr", "syscw"), sumCounters(process+"/task/*/status", "voluntary_ctxt_switches")
 	return t
+}
+
+// sumCounters adds up the named counters in the files of /proc that match a pattern.
+func sumCounters(pattern string, names ...string) (sum float64) {
+	files, _ := filepath.Glob(pattern) // the pattern is valid
+	for _, file := range files {
+		text, _ := os.ReadFile(file) // the thread may have ended
+		for line := range strings.Lines(string(text)) {
+			if name, number, _ := strings.Cut(line, ":"); slices.Contains(names, name) {
+				value, _ := strconv.ParseFloat(strings.TrimSpace(number), 64)
+				sum += value
+			}
+		}
+	}
+	return sum
 }
 
 // measureDisk returns the size of the node's data directory in bytes.
