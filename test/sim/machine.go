@@ -131,7 +131,7 @@ func (m *Machine) Start(ctx context.Context) error {
 	m.logs.Watch(m.delayWrite)
 	m.applyCapacity()
 	m.mu.Unlock()
-	options := []node.Option{node.WithNetworkAndClock(process, m.clock()), node.OnDisk(disk)}
+	options := []node.Option{node.WithNetworkAndClock(process, m.clock()), node.OnDisk(disk), node.WithSpreadFrom(m.plan.SpreadFrom)}
 	if q := m.plan.Sequence; q != nil && q.ChecksFiles {
 		options = append(options, node.WithSettings(func() (*config.Config, error) { return m.loadConfig() }))
 	}

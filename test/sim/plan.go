@@ -37,6 +37,7 @@ type Plan struct {
 	Settings    []string // further settings of all nodes, as KEY=VALUE
 	Scrub       bool     // nodes scrub their data every scrubInterval
 	SmallTurns  bool     // see node.WithSmallTurns
+	SpreadFrom  int64    // see node.WithSpreadFrom
 
 	fakeSync    bool         // disks report a successful sync without persisting the data
 	leftBytes   int64        // payload bytes that script or plant stores and does not consume
@@ -92,6 +93,9 @@ const topics = 2
 
 // Make returns the plan for a seed.
 func Make(seed uint64) *Plan {
+	if seed >= firstSpreadSeed {
+		return planSpread(seed)
+	}
 	if seed >= firstFileSeed {
 		return generateFileSequence(seed)
 	}
@@ -195,6 +199,7 @@ const (
 	firstOverloadSeed        = 140_000_000
 	firstSequenceSeed        = 200_000_000
 	firstFileSeed            = 300_000_000
+	firstSpreadSeed          = 1_000_000_000
 )
 
 // addBadLinkRestart adds faults on both links of one node, and restarts a node at about the same
@@ -305,6 +310,9 @@ func withReconnects(r *rand.Rand, of int, p PlannedClient) PlannedClient {
 func (p *Plan) String() string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "            %d nodes (standalone: %t) with %s\n", p.Nodes, p.Standalone, strings.Join(append(p.listSettings(), p.Settings...), " "))
+	if p.SpreadFrom > 0 {
+		fmt.Fprintf(&b, "            backlogs spread from %d bytes per second\n", p.SpreadFrom)
+	}
 	for _, one := range p.Clients {
 		fmt.Fprintf(&b, "            %v\n", one)
 	}
