@@ -35,10 +35,8 @@ const (
 	pacedInterval = 5 * time.Millisecond
 	// minPacedPublishers is the number of publishers per pacedInterval at which pacing starts.
 	minPacedPublishers = 12
-	// maxPacedBytes is the size above which a batch is efficient without a delay.
-	maxPacedBytes = 32 << 10
-	// clusterFactor adapts the two limits above to a cluster. A node of a three-node cluster sees
-	// only a third of the publishers, but stores the bytes of all of them.
+	// clusterFactor adapts that limit to a cluster. A node of a three-node cluster sees only a
+	// third of the publishers.
 	clusterFactor = 3
 	// The credit measures whether pacing pays off. A worthwhile delay adds one to it, and any other
 	// delay subtracts two. At minCredit, pacing stops for pacingPause, and the credit returns to 0.
@@ -81,9 +79,9 @@ func (p *CommitPacer) takePublishers() (n int) {
 // pause delays the next batch if that is worthwhile. Its arguments are the start time and the size
 // in bytes of the batch that was just committed.
 func (p *CommitPacer) pause(began time.Time, size int) {
-	minPublishers, isSmall := minPacedPublishers, size <= maxPacedBytes
+	minPublishers, isSmall := minPacedPublishers, size < largeBatchBytes
 	if p.IsReplicated {
-		minPublishers, isSmall = minPacedPublishers/clusterFactor, size <= maxPacedBytes*clusterFactor
+		minPublishers /= clusterFactor
 	}
 	if elapsed := began.Sub(p.counted); !p.pacing.Load() && elapsed >= pacedInterval {
 		many := time.Duration(p.takePublishers())*pacedInterval/time.Duration(minPublishers) >= elapsed
