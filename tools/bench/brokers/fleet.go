@@ -17,6 +17,13 @@ func (b *Builder) WithUsers(file string) *Builder {
 	return other
 }
 
+// WithRules returns a copy of the Builder whose Millrace and Mosquitto apply the given ACL file.
+func (b *Builder) WithRules(file string) *Builder {
+	other := b.With("--set", "access.rules="+file)
+	other.lines += "acl_file " + file + "\n"
+	return other
+}
+
 // WithTLS returns a copy of the Builder whose Millrace and Mosquitto use TLS on their client port.
 func (b *Builder) WithTLS(certFile, keyFile string) *Builder {
 	other := b.With("--set", "listeners.mqtt.type=mqtts", "--set", "listeners.mqtt.tls.cert="+certFile, "--set", "listeners.mqtt.tls.key="+keyFile)

@@ -1,5 +1,6 @@
 // Command fleet prints the device fleet table of docs/benchmarks/README.md. It runs each workload
-// against the current build, an older build and Mosquitto, in a new broker process each time.
+// against the current build, an older build, Mosquitto and the bare loop, in a new process each
+// time.
 //
 //	make bench WORKLOAD=fleet
 //	make bench WORKLOAD=fleet OLD=/path/to/millrace ARGS="-only broadcast,cpu"
@@ -25,7 +26,7 @@ import (
 var (
 	binary     = flag.String("millrace", "bin/millrace", "`binary` of the current build, which also generates the load")
 	before     = flag.String("before", "", "`commit or binary` of the older build")
-	brokerList = flag.String("brokers", "millrace,before,mosquitto", "comma-separated `names` of the brokers to measure")
+	brokerList = flag.String("brokers", "millrace,before,mosquitto,floor", "comma-separated `names` of the brokers to measure")
 	only       = flag.String("only", strings.Join(listWorkloadNames(), ","), "comma-separated `names` of the workloads to run")
 	scale      = flag.Float64("scale", 1, "`factor` for the number of clients")
 	rounds     = flag.Int("rounds", 1, "`number` of runs per workload and broker; the table shows medians")
@@ -70,7 +71,7 @@ func compareBrokers(ctx context.Context) error {
 		return err
 	}
 	c := &comparison{values: map[cell][]float64{}}
-	if c.brokers, err = parseNames("brokers", *brokerList, []string{"millrace", "before", "mosquitto"}); err != nil {
+	if c.brokers, err = parseNames("brokers", *brokerList, []string{"millrace", "before", "mosquitto", "floor"}); err != nil {
 		return err
 	}
 	if c.builder, err = brokers.NewBuilder(); err != nil {
@@ -79,6 +80,11 @@ func compareBrokers(ctx context.Context) error {
 	defer c.builder.Close()
 	if err := c.prepareBinaries(ctx); err != nil {
 		return err
+	}
+	if slices.Contains(c.brokers, "floor") {
+		if err := c.builder.Build(ctx, "floor"); err != nil {
+			return err
+		}
 	}
 	bench.DescriptorLimit() // the brokers inherit the raised limit
 	began := time.Now()

@@ -89,7 +89,7 @@ func (c *comparison) formatCells(r row) []string {
 }
 
 func formatBroker(name string) string {
-	return map[string]string{"millrace": "Millrace", "before": filepath.Base(*before), "mosquitto": "Mosquitto"}[name]
+	return map[string]string{"millrace": "Millrace", "before": filepath.Base(*before), "mosquitto": "Mosquitto", "floor": "Bare loop"}[name]
 }
 
 // formatNumber formats v with thousands separators. A value below 100 that is not an integer gets

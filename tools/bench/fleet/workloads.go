@@ -24,6 +24,7 @@ type workload struct {
 	name        string
 	clients     int    // devices or pairs
 	pairs       bool   // run pairs at one message per second instead of a fleet
+	telemetry   bool   // run the production profile instead of a fleet
 	events      string // see bench.Scenario.Events
 	persistent  bool
 	timeout     time.Duration                     // connect timeout; 0 means a minute
@@ -47,6 +48,12 @@ func readUnits(s *bench.StageResult) float64    { return float64(s.Units) }
 func readFailures(s *bench.StageResult) float64 { return float64(s.Counts.Failed) }
 func readCPU(s *bench.StageResult) float64      { return s.BrokerPerM }
 func readRSS(s *bench.StageResult) float64      { return float64(s.RSSPerConnection) / 1e3 }
+
+const (
+	// The production profile opens as many sockets as a process may, within the loopback's ports.
+	maxDescriptors, spareDescriptors = 28_000, 500
+	telemetryRate, telemetryWorkers  = 10_000, 4
+)
 
 var workloads = []workload{
 	{name: "broadcast", clients: 18000, events: "broadcast,broadcast,broadcast", rows: []row{
@@ -73,6 +80,10 @@ var workloads = []workload{
 	{name: "cpu-persistent", clients: 8000, pairs: true, persistent: true, rows: []row{
 		{"CPU per message, {n} pairs with persistent sessions", "µs", "", readCPU},
 		{"p99 with persistent sessions", "ms", "", readP99},
+	}},
+	{name: "production", clients: min(bench.DescriptorLimit(), maxDescriptors) - spareDescriptors, telemetry: true, rows: []row{
+		{"CPU per message, production profile with {n} sockets", "µs", "", readCPU},
+		{"p99 of the production profile", "ms", "", readP99},
 	}},
 	{name: "memory", clients: 10000, persistent: true, certificate: testcert.SelfSigned, rows: []row{
 		{"RSS per device (TLS, persistent), right after {n} connect", "KB", bench.EventConnect, readRSS},
@@ -106,8 +117,18 @@ func listWorkloadNames() (names []string) {
 
 func (w *workload) countClients() int { return max(10, int(float64(w.clients)**scale)) }
 
-func (w *workload) makeScenario() (bench.Scenario, error) {
+func (w *workload) makeScenario(broker string) (bench.Scenario, error) {
 	n := w.countClients()
+	if w.telemetry {
+		s := bench.Scenario{
+			Name: w.name, Kind: bench.KindFlow, Publishers: n, Subscribers: telemetryWorkers, Members: telemetryWorkers, Subscribe: "all",
+			QoS: 1, Payload: 1024, Rate: telemetryRate * *scale / float64(n), Persistent: true, WarmUp: 3 * time.Second, Duration: 10 * time.Second,
+		}
+		if broker == "floor" { // it has no wildcards
+			s.Topics, s.Subscribe = 1, "own"
+		}
+		return s, nil
+	}
 	if w.pairs {
 		return bench.Scenario{
 			Name: w.name, Kind: bench.KindFlow, Publishers: n, Subscribers: n, QoS: 1, Rate: 1,
@@ -128,6 +149,9 @@ func (w *workload) makeScenario() (bench.Scenario, error) {
 
 // runWorkload starts the broker, runs w against it and records the values of w's rows.
 func (c *comparison) runWorkload(ctx context.Context, w *workload, broker string) error {
+	if broker == "floor" && !w.pairs && !w.telemetry { // it has no wills, sessions or TLS
+		return nil
+	}
 	b, program := c.builder.WithDefaultLimits(), broker
 	if broker == "before" {
 		b, program = b.Earlier(), "millrace"
@@ -154,7 +178,14 @@ func (c *comparison) runWorkload(ctx context.Context, w *workload, broker string
 		}
 		b, target.Username, target.Password = b.WithUsers(users), "device-{n}", password
 	}
-	s, err := w.makeScenario()
+	if w.telemetry {
+		rules := filepath.Join(b.Dir(), "acl")
+		if err := os.WriteFile(rules, []byte(telemetryRules), 0o600); err != nil {
+			return err
+		}
+		b = b.WithRules(rules)
+	}
+	s, err := w.makeScenario(broker)
 	if err != nil {
 		return err
 	}
@@ -178,6 +209,9 @@ func (c *comparison) runWorkload(ctx context.Context, w *workload, broker string
 }
 
 const password = "fleet-benchmark"
+
+// telemetryRules is an ACL file of Mosquitto, which Millrace reads too.
+const telemetryRules = "pattern read commands/%u\npattern readwrite bench/#\n"
 
 // writeUsers writes a password file with n users, unless the file exists, and returns its path. The
 // hashes are PBKDF2, as in mosquitto_passwd 2.0. Each hash has a different salt, so a broker must
