@@ -5,7 +5,7 @@ import (
 	"encoding/json"
 	"testing"
 
-	"github.com/klauspost/compress/s2"
+	"github.com/klauspost/compress/zstd"
 )
 
 func TestReadingsAreJSONThatCompressesLikeTelemetry(t *testing.T) {
@@ -17,7 +17,8 @@ func TestReadingsAreJSONThatCompressesLikeTelemetry(t *testing.T) {
 		}
 	}
 	all := bytes.Join(NewReadings(1008), nil)
-	if packed := len(s2.Encode(nil, all)); packed < len(all)/10 {
+	encoder, _ := zstd.NewWriter(nil) // only options can be invalid
+	if packed := len(encoder.EncodeAll(all, nil)); packed < len(all)/10 {
 		t.Errorf("%d bytes shrink to %d", len(all), packed)
 	}
 }
