@@ -3,11 +3,10 @@ package connector
 import (
 	"context"
 	"errors"
-	"math/rand/v2"
 	"sync"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/platform/clock"
+	"github.com/millrace-mq/millrace/internal/connector/driver"
 	"github.com/millrace-mq/millrace/internal/platform/secrets"
 	"github.com/millrace-mq/millrace/internal/queues"
 )
@@ -64,10 +63,10 @@ func (k *connectionKeeper) run(ctx context.Context, shouldConnect func() bool, c
 		}
 		before, began := countTransferred(), time.Now()
 		err := connect(ctx)
-		if errors.Is(err, errNotLeader) && !k.p.Leads() {
+		if errors.Is(err, driver.ErrNotLeader) && !k.p.Leads() {
 			k.announced = nil // the new leader announces its own state
 		} else {
-			k.announceLocally(false)
+			k.AnnounceLocally(false)
 		}
 		if ctx.Err() != nil {
 			return
@@ -76,22 +75,22 @@ func (k *connectionKeeper) run(ctx context.Context, shouldConnect func() bool, c
 		// for long-lived is higher than the connector's timeout, so that an attempt that merely
 		// timed out does not qualify.
 		_, atOnce := errors.AsType[*retryAtOnceError](err)
-		if atOnce || countTransferred() != before || time.Since(began) > maxBackoff+2*k.c.connectTimeout() {
+		if atOnce || countTransferred() != before || time.Since(began) > maxBackoff+2*k.c.ConnectTimeout() {
 			pause = 0
 		}
-		pause = min(max(2*pause, minBackoff), maxBackoff)
-		if p, ok := errors.AsType[*retryAfterError](err); ok {
-			pause = max(pause, p.pause)
+		pause = min(max(2*pause, driver.MinBackoff), maxBackoff)
+		if p, ok := errors.AsType[*driver.OutageError](err); ok {
+			pause = max(pause, p.Pause)
 		}
-		if !errors.Is(err, errNotLeader) && !errors.Is(err, errClosedBySender) {
-			k.recordFailure(err)
+		if !errors.Is(err, driver.ErrNotLeader) && !errors.Is(err, driver.ErrClosedBySender) {
+			k.RecordFailure(err)
 		}
 	}
 }
 
-// shouldReceive reports whether this node should run the inbound connection: it leads the partition
+// ShouldReceive reports whether this node should run the inbound connection: it leads the partition
 // and the connector is not paused.
-func (k *connectionKeeper) shouldReceive() bool { return k.p.Leads() && !k.p.Queue().Settings().Paused }
+func (k *connectionKeeper) ShouldReceive() bool { return k.p.Leads() && !k.p.Queue().Settings().Paused }
 
 // leaderPollInterval is how often a follower checks whether it has become the leader.
 const leaderPollInterval = 100 * time.Millisecond
@@ -108,27 +107,14 @@ func (k *connectionKeeper) waitAsFollower(ctx context.Context) {
 // backOff waits for about d, or until a retry is requested or ctx is done.
 func (k *connectionKeeper) backOff(ctx context.Context, d time.Duration) {
 	select {
-	case <-time.After(addJitter(d)):
+	case <-time.After(driver.AddJitter(d)):
 	case <-k.retry:
 	case <-ctx.Done():
 	}
 }
 
-// addJitter returns d plus or minus 25%.
-func addJitter(d time.Duration) time.Duration {
-	if d <= 0 {
-		return d
-	}
-	return d*3/4 + rand.N(d/2)
-}
-
-// sleepWithJitter sleeps for d plus or minus 25%. It returns false if ctx is done first.
-func sleepWithJitter(ctx context.Context, d time.Duration) bool {
-	return clock.Sleep(ctx, addJitter(d))
-}
-
-// recordConnected marks the connection as up and logs the change.
-func (k *connectionKeeper) recordConnected() {
+// RecordConnected marks the connection as up and logs the change.
+func (k *connectionKeeper) RecordConnected() {
 	k.stateMu.Lock()
 	was := k.state
 	if !was.Up {
@@ -136,15 +122,15 @@ func (k *connectionKeeper) recordConnected() {
 	}
 	k.stateMu.Unlock()
 	if was.Error != "" {
-		k.c.set.o.Log.Info(k.direction+" connector reconnected", "connector", k.c.Name, "partition", k.p.Number, "after", time.Since(was.Since).Round(time.Millisecond))
+		k.c.Log.Info(k.direction+" connector reconnected", "connector", k.c.Name, "partition", k.p.Number, "after", time.Since(was.Since).Round(time.Millisecond))
 	} else if !was.Up {
-		k.c.set.o.Log.Info(k.direction+" connector connected", "connector", k.c.Name, "partition", k.p.Number, "at", k.c.address())
+		k.c.Log.Info(k.direction+" connector connected", "connector", k.c.Name, "partition", k.p.Number, "at", k.c.Address())
 	}
 }
 
-// recordFailure marks the connection as down. A connection also counts as down if it is open but
+// RecordFailure marks the connection as down. A connection also counts as down if it is open but
 // cannot transfer messages. Of several consecutive failures, only the first is logged.
-func (k *connectionKeeper) recordFailure(err error) {
+func (k *connectionKeeper) RecordFailure(err error) {
 	k.stateMu.Lock()
 	first := k.state.Error == ""
 	if first {
@@ -154,9 +140,15 @@ func (k *connectionKeeper) recordFailure(err error) {
 	k.state.Retries++
 	k.stateMu.Unlock()
 	if first {
-		k.c.set.o.Log.Warn("connector unavailable, retrying", "connector", k.c.Name, "partition", k.p.Number, "at", k.c.address(), "error", err)
+		k.c.Log.Warn("connector unavailable, retrying", "connector", k.c.Name, "partition", k.p.Number, "at", k.c.Address(), "error", err)
 	}
 }
+
+// Partition implements driver.Keeper.
+func (k *connectionKeeper) Partition() *queues.Partition { return k.p }
+
+// LastError implements driver.Keeper.
+func (k *connectionKeeper) LastError() string { return k.currentState().Error }
 
 // currentState returns a copy of the connection state.
 func (k *connectionKeeper) currentState() ConnectionState {

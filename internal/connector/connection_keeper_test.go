@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/config"
+	"github.com/millrace-mq/millrace/internal/connector/driver"
 	"github.com/millrace-mq/millrace/internal/queues"
 )
 
@@ -16,7 +17,7 @@ import (
 // connection, even one that sent no messages.
 func TestBackoffResetsAfterLongConnection(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := &connector{o: config.Connector{URL: "mqtt://b", Timeout: 10 * time.Second}, set: &Connectors{o: Options{Log: slog.New(slog.DiscardHandler)}}}
+		c := &connector{Instance: driver.NewInstance(&driver.Services{Log: slog.New(slog.DiscardHandler)}, "", config.Connector{URL: "mqtt://b", Timeout: 10 * time.Second})}
 		k := newConnectionKeeper(c, &queues.Partition{}, "sends")
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
@@ -30,11 +31,11 @@ func TestBackoffResetsAfterLongConnection(t *testing.T) {
 				}
 				time.Sleep(time.Hour)
 			case failures + 1:
-				if cancel(); pause > 2*minBackoff {
+				if cancel(); pause > 2*driver.MinBackoff {
 					t.Errorf("after a connection of an hour the pause is %v", pause)
 				}
 			default:
-				time.Sleep(c.o.Timeout)
+				time.Sleep(c.Settings.Timeout)
 			}
 			attempt, ended = attempt+1, time.Now()
 			return errors.New("it has ended")

@@ -2,28 +2,20 @@ package connector
 
 import (
 	"context"
-	"crypto/tls"
-	"crypto/x509"
 	"errors"
 	"fmt"
-	"log/slog"
 	"maps"
-	"net"
-	"net/url"
 	"reflect"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/config"
-	"github.com/millrace-mq/millrace/internal/platform/pgurl"
+	"github.com/millrace-mq/millrace/internal/connector/driver"
 	"github.com/millrace-mq/millrace/internal/platform/textfile"
 	"github.com/millrace-mq/millrace/internal/platform/wake"
-	"github.com/millrace-mq/millrace/internal/protocol/drop"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
-	"github.com/millrace-mq/millrace/internal/protocol/retained"
 	"github.com/millrace-mq/millrace/internal/queues"
 )
 
@@ -68,15 +60,7 @@ func Queue(k *config.Connector, defaults config.Queue) config.Queue {
 
 // Options holds the node services that connectors depend on.
 type Options struct {
-	Log      *slog.Logger
-	Queues   *queues.Set // contains the connectors' queues
-	Retained *retained.Store
-	Drops    *drop.Reporter
-	// Enter opens an in-process connection to the local broker, which the named connector uses to
-	// publish inbound messages and those of local routes.
-	Enter func(connector string) (net.Conn, error)
-	// CheckTopic returns an error if the local broker would reject every message on a topic.
-	CheckTopic func(name []byte) error
+	driver.Services
 	// IsStillAuthorized reports whether the publisher of a retained message may still publish it.
 	IsStillAuthorized func(*message.Message) bool
 	// IsCurrent reports whether the settings last passed to Set are the current ones in this node's
@@ -84,22 +68,14 @@ type Options struct {
 	// before the call.
 	IsCurrent func() bool
 	Sync      func(context.Context) error
-	// Identity identifies the cluster, or the node if it is standalone.
-	Identity string
 	// MemoryLimit is the node's memory limit in bytes, or 0 if it is unknown. All connectors
 	// together use up to a sixteenth of this limit to buffer outbound messages.
 	MemoryLimit int64
-	// DefersSyncs is true if queues acknowledge messages before syncing them to disk. A power loss
-	// can then discard the newest messages of a queue, and new messages reuse their offsets.
-	DefersSyncs bool
-	// IsDiskLow reports whether free disk space is running out. It may be nil.
-	IsDiskLow func() bool
 }
 
 // Connectors runs the connectors of a node. It is safe for concurrent use.
 type Connectors struct {
 	o        Options
-	self     string                       // shortened identity of the local broker
 	buffered atomic.Int64                 // bytes in the buffers of all senders
 	all      atomic.Pointer[[]*connector] // sorted by name
 
@@ -118,14 +94,10 @@ func (con *Connectors) isOverBudget() bool {
 	return con.o.MemoryLimit > 0 && con.buffered.Load() > con.o.MemoryLimit/16
 }
 
-// shortIdentity returns the prefix of a broker identity that is recorded in forwarded messages. It
-// is long enough to distinguish brokers.
-func shortIdentity(identity string) string { return identity[:min(len(identity), 12)] }
-
 // New returns a set without connectors. routes is the result of NextRoutes for the settings with
 // which the connectors last ran.
 func New(o Options, routes []byte) *Connectors {
-	s := &Connectors{o: o, self: shortIdentity(o.Identity), routes: decodeRoutes(routes), retiring: map[string]chan struct{}{}}
+	s := &Connectors{o: o, routes: decodeRoutes(routes), retiring: map[string]chan struct{}{}}
 	s.all.Store(new([]*connector))
 	return s
 }
@@ -142,7 +114,7 @@ func (con *Connectors) Set(all map[string]config.Connector, routes []byte) {
 	}
 	going := map[string]*connector{}
 	for _, c := range con.list() {
-		if k, ok := all[c.Name]; ok && reflect.DeepEqual(k, c.o) {
+		if k, ok := all[c.Name]; ok && reflect.DeepEqual(k, c.Settings) {
 			going[c.Name] = c
 		} else {
 			con.retire(c)
@@ -188,9 +160,8 @@ func (con *Connectors) retire(c *connector) {
 
 // newConnector returns a connector that is not running. k must be valid.
 func (con *Connectors) newConnector(name string, k config.Connector) *connector {
-	in, _ := config.ParseInRoutes(k.In, kindOf(&k).hasNamedTopics) // already validated
-	c := &connector{Name: name, o: k, set: con, in: in, resync: make(chan struct{}, 1)}
-	c.initDriver()
+	c := &connector{Instance: driver.NewInstance(&con.o.Services, name, k), set: con, resync: make(chan struct{}, 1)}
+	c.Runner, c.driver = c, c.Kind.New(c.Instance)
 	c.sources = newSources(c, k.OutRoutes())
 	return c
 }
@@ -200,6 +171,11 @@ func (con *Connectors) newConnector(name string, k config.Connector) *connector 
 func (con *Connectors) start(name string, k config.Connector, resync bool) *connector {
 	c := con.newConnector(name, k)
 	c.removed = con.listRemovedRoutes(name)
+	for _, r := range c.removed {
+		if r.Inbound {
+			c.RemovedFilters = append(c.RemovedFilters, r.Filter)
+		}
+	}
 	if resync {
 		wake.Signal(c.resync)
 	}
@@ -207,11 +183,7 @@ func (con *Connectors) start(name string, k config.Connector, resync bool) *conn
 		c.liveOnly = append(c.liveOnly, []byte(filter))
 	}
 	c.stopped, c.stop = context.WithCancel(context.Background())
-	if !c.kind.hasNamedTopics {
-		c.receives = newTopicMappings(c.in, false)
-	}
-	c.key, _ = config.ParsePartitionKey(k.PartitionKey)
-	c.birthFilters = k.BirthFilters()
+	c.birthFilters, c.keyShare = k.BirthFilters(), keyShare(&k)
 	predecessor := con.retiring[name]
 	for _, from := range c.sources {
 		c.running.Go(func() { // exits when the connector stops
@@ -262,7 +234,7 @@ var ErrNotFound = errors.New("no such connector")
 func (con *Connectors) Try(ctx context.Context, name string) (string, error) {
 	for _, c := range con.list() {
 		if c.Name == name {
-			ctx, cancel := context.WithTimeout(ctx, c.connectTimeout())
+			ctx, cancel := context.WithTimeout(ctx, c.ConnectTimeout())
 			defer cancel()
 			result, err := c.tryAddresses(ctx)
 			if err == nil {
@@ -312,7 +284,7 @@ func (c *connector) awaitRecovery(ctx context.Context) error {
 	for {
 		if err := c.findDeliveryFailure(); err == nil {
 			return nil
-		} else if !sleepWithJitter(ctx, minBackoff) {
+		} else if !driver.SleepWithJitter(ctx, driver.MinBackoff) {
 			return fmt.Errorf("the endpoint is reachable, but the connector cannot deliver its messages: %w", err)
 		}
 	}
@@ -320,21 +292,15 @@ func (c *connector) awaitRecovery(ctx context.Context) error {
 
 // connector runs one entry of the connectors section of the configuration.
 type connector struct {
-	Name         string
-	o            config.Connector
-	kind         kind
-	driver       driver
-	broker       brokerState
+	*driver.Instance
+	driver       driver.Driver
 	set          *Connectors
 	sources      []*sourceQueue // queues to send from; the first is the connector's own queue
-	in           []config.ConnectorRoute
-	receives     []topicMapping // inbound routes as topic mappings; nil for Kafka
 	removed      []routeRecord  // filters that were removed from the settings
-	key          config.PartitionKey
+	keyShare     int            // see driver.Kind
 	liveOnly     [][]byte
 	birthFilters []string      // see config.Connector.BirthFilters
 	resync       chan struct{} // signaled when the remote broker may lack the retained messages
-	isDraft      bool          // see TryDraft
 
 	stopped context.Context
 	stop    context.CancelFunc
@@ -342,30 +308,32 @@ type connector struct {
 
 	// receiver manages the inbound connection. It is nil if the connector has no inbound routes or
 	// its queue is not open yet.
-	receiver       atomic.Pointer[connectionKeeper]
-	currentAddress atomic.Int32 // index of the address that last worked; see withFailover
+	receiver atomic.Pointer[connectionKeeper]
 
-	sent, received, deadLettered atomic.Int64
-	filtered                     atomic.Int64 // messages that the routes filtered out
+	sent     atomic.Int64
+	filtered atomic.Int64 // messages that the routes filtered out
 }
 
-// reportDrop reports a message that the connector neither delivers nor dead-letters.
-func (c *connector) reportDrop(reason drop.Reason, topic []byte, detail string) {
-	c.set.o.Drops.Report(drop.Event{Reason: reason, To: drop.Connector(c.Name), Topic: string(topic), Detail: detail})
+// IsUp implements driver.Runner.
+func (c *connector) IsUp() bool {
+	return slices.ContainsFunc(c.keepers(), func(k *connectionKeeper) bool { return k.currentState().Up })
 }
+
+// IsDelivering implements driver.Runner.
+func (c *connector) IsDelivering() bool { return c.sent.Load() > 0 && c.findDeliveryFailure() == nil }
 
 // countSettled returns the number of messages that were sent, filtered out or dead-lettered.
 func (c *connector) countSettled() int64 {
-	return c.sent.Load() + c.filtered.Load() + c.deadLettered.Load()
+	return c.sent.Load() + c.filtered.Load() + c.DeadLettered.Load()
 }
 
 // countTransfers returns the number of messages transferred on the inbound connection. If the
 // connection also carries outbound messages, the count includes all settled outbound messages.
 func (c *connector) countTransfers() int64 {
 	if c.sharesConnection() {
-		return c.received.Load() + c.countSettled()
+		return c.Received.Load() + c.countSettled()
 	}
-	return c.received.Load()
+	return c.Received.Load()
 }
 
 // keepers returns the connector's connection keepers on this node.
@@ -387,16 +355,16 @@ func (c *connector) keepers() (all []*connectionKeeper) {
 // is the same on all nodes, so that a new leader takes over the session of the previous leader.
 func (c *connector) clientID(p *queues.Partition) string {
 	q := p.Queue()
-	id := c.o.ClientID
+	id := c.Settings.ClientID
 	if id == "" {
-		id = fmt.Sprintf("millrace-%s-%s", c.set.self, c.Name)
-		if c.kind.defaultClientID != nil {
-			id = c.kind.defaultClientID(c)
+		id = fmt.Sprintf("millrace-%s-%s", c.Self(), c.Name)
+		if c.Kind.DefaultClientID != nil {
+			id = c.Kind.DefaultClientID(c.Instance)
 		}
 		// With exactly_once, packet identifiers are derived from queue offsets, so a queue that is
 		// deleted and recreated reuses them. Add the queue ID, so that such a queue gets a new
 		// remote session.
-		if c.o.ExactlyOnce {
+		if c.Settings.ExactlyOnce {
 			id = fmt.Sprintf("%s-q%d", id, q.ID)
 		}
 	}
@@ -404,7 +372,7 @@ func (c *connector) clientID(p *queues.Partition) string {
 	// is omitted if the connector has a configured client ID and does nothing but forward this one
 	// queue. With exactly_once the name is never omitted, because a remote session under the longer
 	// ID may still hold unreleased packet identifiers.
-	sole := c.o.ClientID != "" && !c.o.ExactlyOnce && len(c.in) == 0 && len(c.sources) == 2 && len(c.sources[0].out) == 0
+	sole := c.Settings.ClientID != "" && !c.Settings.ExactlyOnce && len(c.In) == 0 && len(c.sources) == 2 && len(c.sources[0].out) == 0
 	if q.Name != QueueOf(c.Name) && !sole {
 		id += "-" + q.Name
 	}
@@ -412,27 +380,6 @@ func (c *connector) clientID(p *queues.Partition) string {
 		id = fmt.Sprintf("%s-%d", id, p.Number)
 	}
 	return id
-}
-
-// separateReceiverID returns the client ID of an inbound connection that no sender shares.
-func (c *connector) separateReceiverID() string {
-	if c.o.ClientID != "" {
-		return c.o.ClientID + "-in"
-	}
-	return fmt.Sprintf("millrace-%s-%s-in", c.set.self, c.Name)
-}
-
-// address returns the address of the remote endpoint, without the parts of the URL that may contain
-// secrets.
-func (c *connector) address() string {
-	u, err := url.Parse(string(c.o.URL))
-	switch {
-	case err != nil || strings.Contains(u.Path+u.Fragment, "@"):
-		return c.o.URL.String()
-	case c.kind.showAddress != nil:
-		return c.kind.showAddress(c.o.URL, u)
-	}
-	return u.Scheme + "://" + u.Host
 }
 
 // ConnectorStatus is the status of a connector on this node.
@@ -467,10 +414,10 @@ func (s *ConnectorStatus) Connections() []ConnectionState {
 }
 
 func (c *connector) status() ConnectorStatus {
-	s := ConnectorStatus{Name: c.Name, Address: c.address(), Out: c.o.Out, In: c.o.In, Sent: c.sent.Load(), Filtered: c.filtered.Load(), Received: c.received.Load(), SetAside: c.deadLettered.Load()}
-	reporter, ok := c.driver.(statusReporter)
-	if ok {
-		reporter.addStatus(&s)
+	s := ConnectorStatus{
+		Name: c.Name, Address: c.Address(), Out: c.Settings.Out, In: c.Settings.In,
+		Sent: c.sent.Load(), Filtered: c.filtered.Load(), Received: c.Received.Load(), SetAside: c.DeadLettered.Load(), SessionsLost: c.SessionsLost.Load(),
+		Rewritten: c.Rewritten.Load(), Lost: c.Lost.Load(), LostAt: c.LostAt.Load(), ForkedAt: c.ForkedAt.Load(),
 	}
 	for _, k := range c.keepers() {
 		if k.wake != nil {
@@ -487,7 +434,7 @@ func (c *connector) status() ConnectorStatus {
 // unreadable or empty.
 func CheckFiles(name string, k config.Connector) error {
 	var errs []error
-	c := &connector{o: k}
+	c := driver.NewInstance(nil, name, k)
 	report := func(setting string, err error) {
 		if err != nil {
 			errs = append(errs, fmt.Errorf("connectors.%s.%s: %w", name, setting, err))
@@ -505,43 +452,10 @@ func CheckFiles(name string, k config.Connector) error {
 		_, file := config.SplitPair(item)
 		check("header_files", file)
 	}
-	if k.Kind() == config.KindPostgres {
-		_, err := pgurl.Parse(string(k.URL))
-		report("url", err)
+	if c.Kind.Check != nil {
+		report("url", c.Kind.Check(k.URL))
 	}
-	_, err := c.tlsConfig()
+	_, err := c.TLSConfig()
 	report("tls", err)
 	return errors.Join(errs...)
-}
-
-// readPassword returns the connector's password, or "" if it has no password file.
-func (c *connector) readPassword() (string, error) {
-	if c.o.PasswordFile == "" {
-		return "", nil
-	}
-	return textfile.ReadSecret(c.o.PasswordFile)
-}
-
-// tlsConfig returns the TLS configuration for a new connection. It reads the files on every call,
-// so that certificates can be renewed without a restart.
-func (c *connector) tlsConfig() (*tls.Config, error) {
-	t := &tls.Config{MinVersion: tls.VersionTLS12}
-	if c.o.TLS.CA != "" {
-		pem, err := readCACertificates(c.o.TLS.CA)
-		if err != nil {
-			return nil, err
-		}
-		t.RootCAs = x509.NewCertPool()
-		if !t.RootCAs.AppendCertsFromPEM(pem) {
-			return nil, fmt.Errorf("no PEM certificates found in %s", c.o.TLS.CA)
-		}
-	}
-	if c.o.TLS.Cert != "" {
-		own, err := textfile.ReadKeyPair(c.o.TLS.Cert, c.o.TLS.Key)
-		if err != nil {
-			return nil, err
-		}
-		t.Certificates = []tls.Certificate{own}
-	}
-	return t, nil
 }

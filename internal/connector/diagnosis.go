@@ -6,6 +6,8 @@ import (
 	"errors"
 	"fmt"
 	"time"
+
+	"github.com/millrace-mq/millrace/internal/connector/driver"
 )
 
 // A failure can have three causes: the endpoint is down, the batch is too large, or a message is
@@ -47,25 +49,14 @@ const (
 	ceilingCredit = 16
 )
 
-// requestError reports that the endpoint failed a request for an unknown cause. Unlike any other
-// error from a sink, it leaves the sink usable, with no message in flight.
-type requestError struct {
-	error
-	messages []*outgoingMessage // those in the failed request
-	// rejects is true if the error blames the content. A message that was alone in the request is
-	// then dead-lettered at once, unless an empty write gets the same answer.
-	rejects bool
-	// isTransient is true if the error suggests that the endpoint is slow or restarting. No message
-	// then overtakes an earlier one with its key, because such an outage can end at any moment.
-	isTransient bool
-	answer      string // the endpoint's answer, without details that differ between requests
+// failedRequest is a driver.RequestError, with the sender's view of its messages.
+type failedRequest struct {
+	*driver.RequestError
+	messages []*outgoingMessage
 }
-
-func (e *requestError) Unwrap() error { return e.error }
 
 // suspicion is the evidence against one message.
 type suspicion struct {
-	inTrial  bool      // in flight while messages are parked
 	failures int       // failures while the message was sent alone
 	parked   bool      // later messages are tried first
 	accepted uint64    // endpointRecord.acceptedTotal at the last failure
@@ -94,7 +85,8 @@ const (
 // diagnosis is the state machine of the experiments. Results go in through recordAccepted,
 // recordEmptyWrite, recordFailedRequest and recordFailedConnection, and the last two return a
 // verdict. nextTrial returns what to send. It does no I/O, takes no lock and reads no clock. Apart
-// from itself, it changes only the suspicion of messages. The zero value is ready to use.
+// from itself, it changes only the suspicion and InTrial of messages. The zero value is ready to
+// use.
 type diagnosis struct {
 	phase    phase
 	endpoint endpointRecord
@@ -192,14 +184,14 @@ func (d *diagnosis) inFlightLimit(window int) int {
 
 // beginTrial records that m, a message of a trial, is in flight.
 func (d *diagnosis) beginTrial(m *outgoingMessage) {
-	m.inTrial = true
+	m.InTrial = true
 	d.inTrial++
 }
 
 // endTrial records that m is no longer in flight.
 func (d *diagnosis) endTrial(m *outgoingMessage) {
-	if m.inTrial {
-		m.inTrial = false
+	if m.InTrial {
+		m.InTrial = false
 		d.inTrial--
 	}
 	if m.done && d.retryFirst == m {
@@ -211,8 +203,8 @@ func (d *diagnosis) endTrial(m *outgoingMessage) {
 func (d *diagnosis) recordAccepted(b bufferView, m *outgoingMessage) {
 	e := &d.endpoint
 	e.acceptedTotal++
-	e.controlledBelow = max(e.controlledBelow, b.endOffset, m.offset)
-	delete(e.convicted, m.key)
+	e.controlledBelow = max(e.controlledBelow, b.endOffset, m.Offset)
+	delete(e.convicted, m.Key)
 	if d.isIsolating() {
 		e.deadLetterBudget = min(e.deadLetterBudget+deadLettersPerControl, maxSentAhead)
 		d.phase = phaseSuspects
@@ -225,16 +217,16 @@ func (d *diagnosis) recordAccepted(b bufferView, m *outgoingMessage) {
 	d.controls = 0
 	d.overtakes = nil
 	if d.limit > 0 {
-		d.limit = (d.limit + 1) % bridgeWindow
+		d.limit = (d.limit + 1) % driver.MaxBufferSize
 	}
 	d.credit++
 	if d.ceiling > 0 && d.credit >= ceilingCredit {
-		d.ceiling, d.credit = (d.ceiling+1)%bridgeWindow, 0
+		d.ceiling, d.credit = (d.ceiling+1)%driver.MaxBufferSize, 0
 	}
 	if m.parked {
 		// The cause was not in this message, so it may not be in the others either.
 		for i := b.first; i < b.next; i++ {
-			b.slot(i).suspicion = suspicion{inTrial: b.slot(i).inTrial}
+			b.slot(i).suspicion = suspicion{}
 		}
 		d.limit = 0
 	}
@@ -317,7 +309,7 @@ func (d *diagnosis) nextTrial(b bufferView, in trialConditions) trial {
 		return trial{action: trialSleep, wakeAt: c.wake}
 	case d.phase != phaseOutage:
 		d.phase = phaseOutage
-		d.pause = min(max(2*d.pause, 2*minBackoff), maxBackoff)
+		d.pause = min(max(2*d.pause, 2*driver.MinBackoff), maxBackoff)
 		d.nextRound = in.now.Add(in.jitter(d.pause))
 		return trial{action: trialBackOff, wakeAt: d.nextRound, cause: d.lastError}
 	case !in.now.Before(d.nextRound):
@@ -364,7 +356,7 @@ func (d *diagnosis) beginRound(b bufferView, window int, bound uint64) (list []*
 	for i := b.first; i < b.next; i++ {
 		m := b.slot(i)
 		m.parked, m.accepted = i == b.first, d.endpoint.acceptedTotal
-		if !m.done && m.offset < bound && len(list) < window {
+		if !m.done && m.Offset < bound && len(list) < window {
 			list = append(list, m)
 		}
 	}
@@ -396,7 +388,7 @@ func (d *diagnosis) listCandidates(b bufferView, now time.Time, bound uint64) (c
 		case m.parked:
 			fresh := m.accepted < d.endpoint.acceptedTotal
 			m.suspect = m.suspect || fresh
-			if m.suspect && !blocked[m.key] {
+			if m.suspect && !blocked[m.Key] {
 				// A parked message keeps the buffer from advancing. Once that holds up the queue,
 				// each new success is reason enough to retry.
 				if !now.Before(m.retryAt) || fresh && b.isFull {
@@ -405,14 +397,14 @@ func (d *diagnosis) listCandidates(b bufferView, now time.Time, bound uint64) (c
 					c.wake = m.retryAt
 				}
 			}
-			c.anyParked, blocked[m.key] = true, true
-			c.isParkedInTrial = c.isParkedInTrial || m.inTrial
-		case m.offset >= bound:
-		case !blocked[m.key] && m.inTrial:
+			c.anyParked, blocked[m.Key] = true, true
+			c.isParkedInTrial = c.isParkedInTrial || m.InTrial
+		case m.Offset >= bound:
+		case !blocked[m.Key] && m.InTrial:
 			c.freeInTrial++
-		case !blocked[m.key]:
+		case !blocked[m.Key]:
 			c.free = append(c.free, m)
-		case overtakes != nil && m.key == overtakes.key:
+		case overtakes != nil && m.Key == overtakes.Key:
 			c.follower = cmp.Or(c.follower, m)
 		}
 	}
@@ -424,10 +416,10 @@ func (d *diagnosis) listCandidates(b bufferView, now time.Time, bound uint64) (c
 func pickControl(free []*outgoingMessage) (control *outgoingMessage) {
 	seen := map[uint64]bool{}
 	for _, m := range free {
-		if !seen[m.key] && (control == nil || m.failures <= control.failures) {
+		if !seen[m.Key] && (control == nil || m.failures <= control.failures) {
 			control = m
 		}
-		seen[m.key] = true
+		seen[m.Key] = true
 	}
 	return control
 }
@@ -442,44 +434,44 @@ type verdict struct {
 
 // recordEmptyWrite takes the result of the empty write that followed a failed request. It returns
 // whether that failure still counts as a rejection, and an error if the endpoint is down.
-func (d *diagnosis) recordEmptyWrite(failure *requestError, result error) (rejects bool, outage error) {
-	refusal, ambiguous := errors.AsType[*requestError](result)
+func (d *diagnosis) recordEmptyWrite(failure *driver.RequestError, result error) (rejects bool, outage error) {
+	refusal, ambiguous := errors.AsType[*driver.RequestError](result)
 	switch {
 	case result == nil:
 		d.endpoint.acceptsEmpty = true
 	case !ambiguous:
 		outage = result
 	case d.endpoint.acceptsEmpty:
-		outage = &retryAfterError{refusal.error, 0}
-	case refusal.answer == failure.answer:
+		outage = &driver.OutageError{Err: refusal.Err}
+	case refusal.Answer == failure.Answer:
 		return false, nil
 	}
-	return failure.rejects, outage
+	return failure.Rejects, outage
 }
 
 // recordFailedRequest judges a failed request to an endpoint that is not known to be down.
-func (d *diagnosis) recordFailedRequest(b bufferView, failure *requestError, now time.Time) (v verdict) {
+func (d *diagnosis) recordFailedRequest(b bufferView, failure failedRequest, now time.Time) (v verdict) {
 	m, n := failure.messages[0], len(failure.messages)
 	maxStrikes := requestStrikes
-	if errors.Is(failure, errNoResponse) {
+	if errors.Is(failure, driver.ErrNoResponse) {
 		maxStrikes = timeoutStrikes
 	}
 	d.failures++
 	switch {
-	case n == 1 && failure.rejects:
-		v.deadLetter = failure
+	case n == 1 && failure.Rejects:
+		v.deadLetter = failure.RequestError
 		d.failures = 0
 		d.ceiling = 0
 	case n == 1 && (m.failures > 0 || d.isIsolating()):
 		// An endpoint that fails requests at random must not make messages overtake each other.
-		d.proven = !failure.isTransient && m.failures >= requestStrikes
-		if failure.isTransient {
+		d.proven = !failure.IsTransient && m.failures >= requestStrikes
+		if failure.IsTransient {
 			d.overtakes = nil
 		}
-		v.deadLetter = d.blame(b, m, failure, maxStrikes, now)
+		v.deadLetter = d.blame(b, m, failure.RequestError, maxStrikes, now)
 	case n == 1:
 		m.failures++
-	case d.failures > 1 || failure.rejects || d.limit > 0 || d.ceiling > 0:
+	case d.failures > 1 || failure.Rejects || d.limit > 0 || d.ceiling > 0:
 		d.narrow(m)
 		d.ceiling, d.credit = n/2, 0
 	default:
@@ -500,12 +492,12 @@ type connectionFailure struct {
 // message, because a broker under memory pressure stops responding to all messages.
 func (d *diagnosis) recordFailedConnection(b bufferView, f connectionFailure, now time.Time) (v verdict) {
 	why, failed := f.why, f.messages
-	_, isOutage := errors.AsType[*retryAfterError](why)
+	_, isOutage := errors.AsType[*driver.OutageError](why)
 	switch {
-	case len(failed) == 0 || errors.Is(why, errNotLeader) || errors.Is(why, context.Canceled):
+	case len(failed) == 0 || errors.Is(why, driver.ErrNotLeader) || errors.Is(why, context.Canceled):
 	case isOutage:
 		d.limit, d.ceiling = 0, 0
-	case errors.Is(why, errNoResponse):
+	case errors.Is(why, driver.ErrNoResponse):
 		if f.mayBeSlow {
 			d.narrow(failed[0])
 			v.doublesTimeout = true
@@ -552,26 +544,26 @@ func (d *diagnosis) blame(b bufferView, m *outgoingMessage, why error, maxStrike
 	}
 	m.failures++
 	cause := "connection lost" // such errors differ in ports and system calls
-	if _, ok := errors.AsType[*requestError](why); ok {
+	if _, ok := errors.AsType[*driver.RequestError](why); ok {
 		cause = why.Error()
 	}
 	wasSuspect := m.suspect && d.endpointWorks()
-	if d.endpointWorks() && e.convicted[m.key] == cause && m.offset < e.controlledBelow && e.deadLetterBudget > deadLettersPerControl {
+	if d.endpointWorks() && e.convicted[m.Key] == cause && m.Offset < e.controlledBelow && e.deadLetterBudget > deadLettersPerControl {
 		m.suspect, maxStrikes = true, repeatStrikes
 	}
 	if wasSuspect {
 		m.strikes++
 	} else if !m.suspect || !d.endpointWorks() {
 		d.recordFailedControl()
-		if e.convicted[m.key] != cause {
+		if e.convicted[m.Key] != cause {
 			e.deadLetterBudget = 0
 		}
 	}
 	if m.strikes >= maxStrikes {
-		if len(e.convicted) >= maxWindow || e.convicted == nil {
+		if len(e.convicted) >= driver.MaxWindow || e.convicted == nil {
 			e.convicted = map[uint64]string{}
 		}
-		e.convicted[m.key] = cause
+		e.convicted[m.Key] = cause
 		e.deadLetterBudget = max(0, e.deadLetterBudget-1)
 		d.ceiling = 0
 		return fmt.Errorf("the endpoint fails every time this message is sent, but accepts others: %w", why)
@@ -580,9 +572,9 @@ func (d *diagnosis) blame(b bufferView, m *outgoingMessage, why error, maxStrike
 	m.accepted = d.endpoint.acceptedTotal
 	m.retryAt = time.Time{}
 	if wasSuspect {
-		m.retryAt = now.Add(minBackoff << m.strikes)
+		m.retryAt = now.Add(driver.MinBackoff << m.strikes)
 	}
-	if d.overtakes != nil && d.overtakes.key == m.key || d.proven && m.failures >= overtakeAfter && !d.endpointWorks() {
+	if d.overtakes != nil && d.overtakes.Key == m.Key || d.proven && m.failures >= overtakeAfter && !d.endpointWorks() {
 		d.overtakes = m
 	}
 	d.beginIsolation()

@@ -7,6 +7,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/millrace-mq/millrace/internal/connector/driver"
 )
 
 // diagnosisRun drives a diagnosis in place of a sender, with a virtual clock.
@@ -20,7 +22,7 @@ type diagnosisRun struct {
 func newDiagnosisRun(keys string) *diagnosisRun {
 	r := &diagnosisRun{now: time.Unix(1, 0), b: bufferView{next: uint64(len(keys)), endOffset: uint64(len(keys))}}
 	for i, key := range keys {
-		r.b.ring = append(r.b.ring, &outgoingMessage{offset: uint64(i), key: uint64(key)})
+		r.b.ring = append(r.b.ring, &outgoingMessage{Offset: uint64(i), Key: uint64(key)})
 	}
 	return r
 }
@@ -43,11 +45,11 @@ func (r *diagnosisRun) apply(event string) string {
 		r.d.recordAccepted(r.b, list[0])
 		return ""
 	case "fail", "reject":
-		v = r.d.recordFailedRequest(r.b, &requestError{error: io.EOF, messages: list, rejects: verb == "reject"}, r.now)
+		v = r.d.recordFailedRequest(r.b, failedRequest{&driver.RequestError{Err: io.EOF, Rejects: verb == "reject"}, list}, r.now)
 	case "slow":
-		v = r.d.recordFailedRequest(r.b, &requestError{error: errNoResponse, messages: list, isTransient: true}, r.now)
+		v = r.d.recordFailedRequest(r.b, failedRequest{&driver.RequestError{Err: driver.ErrNoResponse, IsTransient: true}, list}, r.now)
 	default:
-		why := map[string]error{"close": io.EOF, "stall": errNoResponse, "down": &retryAfterError{io.EOF, 0}, "depose": errNotLeader}[verb]
+		why := map[string]error{"close": io.EOF, "stall": driver.ErrNoResponse, "down": &driver.OutageError{Err: io.EOF}, "depose": driver.ErrNotLeader}[verb]
 		v = r.d.recordFailedConnection(r.b, connectionFailure{why: why, messages: list, openedAt: r.now, lastActivity: r.now, mayBeSlow: true}, r.now)
 	}
 	switch {
@@ -67,7 +69,7 @@ func (r *diagnosisRun) apply(event string) string {
 // next starts the next trial, or advances the clock to the end of its wait.
 func (r *diagnosisRun) next(verb string) string {
 	next := r.d.nextTrial(r.b, trialConditions{
-		now: r.now, window: maxWindow, bound: maxWindow, canScan: verb == "next-scan", isScoutReady: verb == "next-scouted",
+		now: r.now, window: driver.MaxWindow, bound: driver.MaxWindow, canScan: verb == "next-scan", isScoutReady: verb == "next-scouted",
 		jitter: func(d time.Duration) time.Duration { return d },
 	})
 	text := map[trialAction]string{
@@ -76,7 +78,7 @@ func (r *diagnosisRun) next(verb string) string {
 	}[next.action]
 	for _, m := range next.messages {
 		r.d.beginTrial(m)
-		text += fmt.Sprint(m.offset)
+		text += fmt.Sprint(m.Offset)
 	}
 	if !next.wakeAt.IsZero() {
 		r.now = next.wakeAt
@@ -137,7 +139,7 @@ func TestDiagnosis(t *testing.T) {
 }
 
 func TestDiagnosisOfEmptyWrites(t *testing.T) {
-	failure := &requestError{error: io.EOF, rejects: true, answer: "400"}
+	failure := &driver.RequestError{Err: io.EOF, Rejects: true, Answer: "400"}
 	var d diagnosis
 	for _, c := range []struct {
 		name            string
@@ -145,8 +147,8 @@ func TestDiagnosisOfEmptyWrites(t *testing.T) {
 		rejects, isDown bool
 	}{
 		{"same response", failure, false, false},
-		{"other response", &requestError{error: io.EOF, answer: "422"}, true, false},
-		{"outage", &retryAfterError{io.EOF, 0}, true, true},
+		{"other response", &driver.RequestError{Err: io.EOF, Answer: "422"}, true, false},
+		{"outage", &driver.OutageError{Err: io.EOF}, true, true},
 		{"accepted", nil, true, false},
 		{"refused after one was accepted", failure, true, true},
 	} {

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/config"
+	"github.com/millrace-mq/millrace/internal/connector/driver"
 	"github.com/millrace-mq/millrace/internal/transport/client"
 )
 
@@ -23,8 +24,8 @@ const maxDraftTime = 30 * time.Second
 // check, if the cause is a common one.
 func (con *Connectors) TryDraft(ctx context.Context, name string, k config.Connector) (string, error) {
 	c := con.newConnector(name, k)
-	c.isDraft = true
-	ctx, cancel := context.WithTimeout(ctx, min(c.connectTimeout(), maxDraftTime))
+	c.IsDraft = true
+	ctx, cancel := context.WithTimeout(ctx, min(c.ConnectTimeout(), maxDraftTime))
 	defer cancel()
 	result, err := c.tryAddresses(ctx)
 	if err == nil {
@@ -39,7 +40,7 @@ func (con *Connectors) TryDraft(ctx context.Context, name string, k config.Conne
 func suggestFix(err error) string {
 	network, _ := errors.AsType[net.Error](err)
 	operation, _ := errors.AsType[*net.OpError](err)
-	response, _ := errors.AsType[*webhookResponse](err)
+	advised, _ := errors.AsType[driver.Advised](err)
 	switch {
 	case hasType[*net.DNSError](err):
 		return "check the host name in the URL"
@@ -49,15 +50,15 @@ func suggestFix(err error) string {
 		return "use a host name in the URL that the remote certificate lists"
 	case hasType[tls.RecordHeaderError](err), errors.Is(err, http.ErrSchemeMismatch):
 		return "the port does not use TLS; check the scheme and the port in the URL"
-	case network != nil && network.Timeout(), errors.Is(err, errNoResponse):
+	case network != nil && network.Timeout(), errors.Is(err, driver.ErrNoResponse):
 		return "the endpoint did not respond in time; check the host and the port in the URL, and any firewall"
 	case operation != nil && operation.Op == "dial":
 		return "check the host and the port in the URL, and that the endpoint is running"
 	case hasType[*client.ConnectRefusedError](err):
 		return "check the username and the password, and that the remote broker accepts the test's client ID, which ends with -in-try"
-	case response != nil && (response.status == http.StatusUnauthorized || response.status == http.StatusForbidden):
-		return "check the username, the password and the headers"
-	case isClosedByPeer(err) && !strings.Contains(err.Error(), ";"):
+	case advised != nil && advised.Advice() != "":
+		return advised.Advice()
+	case driver.IsClosedByPeer(err) && !strings.Contains(err.Error(), ";"):
 		return "check that the scheme of the URL matches the port, which may require TLS"
 	}
 	return ""

@@ -1,12 +1,12 @@
 package connector
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"slices"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/connector/driver"
 	"github.com/millrace-mq/millrace/internal/platform/wake"
 	"github.com/millrace-mq/millrace/internal/protocol/drop"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
@@ -54,7 +54,7 @@ type retainedToSync struct {
 func (c *connector) sync(ctx context.Context, q *queues.Queue) (count int, err error) {
 	var all []retainedToSync
 	for _, r := range c.sources[0].out {
-		walk := c.set.o.Retained.Walk(r.Filter)
+		walk := c.Retained.Walk(r.Filter)
 		for done := false; !done; {
 			var found [64]retained.WalkResult
 			var n int
@@ -73,7 +73,7 @@ func (c *connector) sync(ctx context.Context, q *queues.Queue) (count int, err e
 		}
 	}
 	for again := len(all) > 0; again; {
-		if c.set.o.Queues.IsClustered() && !sleepWithJitter(ctx, retainedPropagationDelay) {
+		if c.Queues.IsClustered() && !driver.SleepWithJitter(ctx, retainedPropagationDelay) {
 			return len(all), ctx.Err()
 		}
 		again = false
@@ -92,7 +92,7 @@ func (c *connector) sync(ctx context.Context, q *queues.Queue) (count int, err e
 
 // lendRetained fills in m, and reports whether a new subscriber would receive that message.
 func (c *connector) lendRetained(r *retained.WalkResult, m *message.Message) bool {
-	return r.Lend(c.set.o.Queues.Clock().Now(), m) && c.set.o.IsStillAuthorized(m)
+	return r.Lend(c.Now(), m) && c.set.o.IsStillAuthorized(m)
 }
 
 // enqueueRetained publishes the retained message of a topic to q. If the message has been deleted,
@@ -110,11 +110,14 @@ func (c *connector) enqueueRetained(ctx context.Context, q *queues.Queue, s *ret
 	}
 	_, _, err := q.Publish(ctx, &w)
 	if errors.Is(err, partition.ErrTooLarge) {
-		c.reportDrop(drop.TooLarge, s.topic, "the retained message is too large for the connector's queue")
+		c.ReportDrop(drop.TooLarge, s.topic, "the retained message is too large for the connector's queue")
 		return nil
 	}
 	return err
 }
+
+// ResendRetained implements driver.Runner.
+func (c *connector) ResendRetained() { wake.Signal(c.resync) }
 
 // resyncLoop resends the retained messages whenever c.resync is signaled while this node leads the
 // first partition of q, until ctx is done. It skips a request if the messages of the previous sync
@@ -129,41 +132,26 @@ func (c *connector) resyncLoop(ctx context.Context, q *queues.Queue) {
 		case <-c.resync:
 		}
 		for end := time.Now().Add(leaderWait); !q.Partitions()[0].Leads() && time.Now().Before(end); {
-			if !sleepWithJitter(ctx, leaderPollInterval) {
+			if !driver.SleepWithJitter(ctx, leaderPollInterval) {
 				return
 			}
 		}
 		before := c.countSettled()
-		if !q.Partitions()[0].Leads() || before < sentEnough && c.hasBacklog(q.Partitions()[0]) {
+		if !q.Partitions()[0].Leads() || before < sentEnough && driver.HasBacklog(q.Partitions()[0]) {
 			continue
 		}
 		count, err := c.sync(ctx, q)
 		switch {
 		case ctx.Err() != nil:
 		case err != nil:
-			c.set.o.Log.Warn("failed to resend retained messages, retrying", "connector", c.Name, "error", err)
-			sleepWithJitter(ctx, c.o.Timeout)
+			c.Log.Warn("failed to resend retained messages, retrying", "connector", c.Name, "error", err)
+			driver.SleepWithJitter(ctx, c.Settings.Timeout)
 			wake.Signal(c.resync)
 		case count > 0:
 			sentEnough = before + int64(count)
-			c.set.o.Log.Info("connector is resending retained messages", "connector", c.Name, "messages", count)
+			c.Log.Info("connector is resending retained messages", "connector", c.Name, "messages", count)
 		}
 	}
-}
-
-// hasBacklog reports whether a partition of the connector's own queue has unsettled messages.
-func (c *connector) hasBacklog(p *queues.Partition) bool {
-	return groupStatus(p, c.sources[0].group).Unsettled > 0
-}
-
-// groupStatus returns the local status of a consumer group in p.
-func groupStatus(p *queues.Partition, group string) partition.GroupInfo {
-	for _, g := range p.LocalStatus().Groups {
-		if g.Name == group {
-			return g.GroupInfo
-		}
-	}
-	return partition.GroupInfo{}
 }
 
 // isLiveOnly reports whether a local topic matches the live_only setting.
@@ -175,23 +163,12 @@ func (c *connector) isLiveOnly(name []byte) bool {
 // expired, or if m matches live_only and was stored before the connection began. The live_only rule
 // does not apply to a topic's current retained message.
 func (c *connector) isStale(m *outgoingMessage, now, connectedAt int64) bool {
-	if m.expires != 0 && m.expires <= now {
+	if m.Expires != 0 && m.Expires <= now {
 		return true
 	}
-	payload := m.payload
+	payload := m.Payload
 	if m.original != nil {
 		payload = m.original
 	}
-	return m.liveOnly && m.time < connectedAt && !(m.retain && c.isRetainedValue(m.from, payload))
-}
-
-// isRetainedValue reports whether payload is the local retained value of a topic. An empty payload
-// stands for no retained message.
-func (c *connector) isRetainedValue(name, payload []byte) bool {
-	m := c.set.o.Retained.Get(name, c.set.o.Queues.Clock().Now())
-	if m == nil {
-		return len(payload) == 0
-	}
-	defer m.Release()
-	return bytes.Equal(m.Payload, payload)
+	return m.liveOnly && m.Time < connectedAt && !(m.Retain && c.IsRetainedValue(m.From, payload))
 }

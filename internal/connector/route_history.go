@@ -9,6 +9,7 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/internal/config"
+	"github.com/millrace-mq/millrace/internal/connector/driver"
 )
 
 // routeRecord is a current or former topic filter of a connector. Records are kept in
@@ -70,7 +71,7 @@ func listRoutes(all map[string]config.Connector, old []routeRecord) (list []rout
 				list = append(list, routeRecord{Connector: name, Filter: r.Filter})
 			}
 		}
-		if !kindOf(&k).hasNamedTopics {
+		if !driver.KindOf(&k).HasNamedTopics {
 			in, _ := config.ParseInRoutes(k.In, false)
 			for _, r := range in {
 				list = append(list, routeRecord{Connector: name, Filter: r.Filter, Inbound: true})

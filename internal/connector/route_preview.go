@@ -57,7 +57,7 @@ func (con *Connectors) Settings(name string) (config.Connector, error) {
 	if con != nil {
 		for _, c := range con.list() {
 			if c.Name == name {
-				return c.o, nil
+				return c.Settings, nil
 			}
 		}
 	}
@@ -76,13 +76,16 @@ func Preview(o *config.Connector, deadline time.Time, find func(filter string) (
 			return nil, err
 		}
 		p := routePreviewer{b: b, route: r, RoutePreview: RoutePreview{From: r.Filter, To: r.Topic, Rows: []PreviewRow{}, Errors: []PreviewError{}}}
-		for _, c := range b.format.listColumns(r) {
+		for _, c := range b.format.ListColumns(r) {
 			p.Columns = append(p.Columns, c.Name)
 		}
 		if p.Columns == nil {
 			p.Columns = []string{"payload"}
 		}
-		p.types = make([]string, len(p.Columns))
+		suggest := func() string { return "" }
+		if b.format.SuggestTable != nil {
+			p.observe, suggest = b.format.SuggestTable(r)
+		}
 		for ; p.Messages < len(messages) && time.Now().Before(deadline); p.Messages++ {
 			m := &messages[p.Messages]
 			m.UserProperties = func() map[string]any { return decodeUserProperties(m.Props) }
@@ -90,9 +93,7 @@ func Preview(o *config.Connector, deadline time.Time, find func(filter string) (
 				p.Errors = append(p.Errors, PreviewError{m.Topic, m.Time, err.Error()})
 			}
 		}
-		if b.format.suggestTable != nil {
-			p.CreateTable = b.format.suggestTable(&p)
-		}
+		p.CreateTable = suggest()
 		all = append(all, p.RoutePreview)
 	}
 	return all, nil
@@ -101,9 +102,9 @@ func Preview(o *config.Connector, deadline time.Time, find func(filter string) (
 // routePreviewer builds a RoutePreview.
 type routePreviewer struct {
 	RoutePreview
-	b     *rowBuilder
-	route *config.ConnectorRoute
-	types []string // SQL type that fits the values of each column so far; "" if all were nil
+	b       *rowBuilder
+	route   *config.ConnectorRoute
+	observe func(transform.Row) // see driver.RowFormat.SuggestTable; may be nil
 }
 
 func (p *routePreviewer) addMessage(m *RecordedMessage) error {
@@ -120,8 +121,8 @@ func (p *routePreviewer) addMessage(m *RecordedMessage) error {
 	var rows []PreviewRow
 	for _, row := range out.rows {
 		shown := PreviewRow{Topic: m.Topic}
-		if p.b.format.previewLine != nil {
-			line, err := p.b.format.previewLine(p.route, row, m.Time)
+		if p.b.format.PreviewLine != nil {
+			line, err := p.b.format.PreviewLine(p.route, row, m.Time)
 			if err != nil {
 				return err
 			} else if len(line) == 0 {
@@ -129,8 +130,10 @@ func (p *routePreviewer) addMessage(m *RecordedMessage) error {
 			}
 			shown.Line = shortenText(string(line[:len(line)-1]))
 		}
-		for i, v := range row {
-			p.types[i] = widenType(p.types[i], suggestType(v))
+		if p.observe != nil {
+			p.observe(row)
+		}
+		for _, v := range row {
 			if text := transform.AppendJSON(nil, v); len(text) <= maxPreviewValueBytes {
 				shown.Values = append(shown.Values, json.RawMessage(text))
 			} else {

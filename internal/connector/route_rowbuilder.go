@@ -2,6 +2,7 @@ package connector
 
 import (
 	"encoding/json"
+	"errors"
 	"slices"
 	"sync"
 	"time"
@@ -9,6 +10,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/config/transform"
+	"github.com/millrace-mq/millrace/internal/connector/driver"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/protocol/sparkplug"
 	"github.com/millrace-mq/millrace/internal/protocol/sparkplug/births"
@@ -19,24 +21,27 @@ import (
 // rowBuilder applies the outbound routes of a connector to messages. Senders and previews both use
 // it. It must not be used concurrently.
 type rowBuilder struct {
-	format   *rowFormat
+	format   *driver.RowFormat
 	routes   []config.ConnectorRoute
-	mappings []topicMapping // parallel to routes
-	// Parallel to routes; see connector.routeID. Nil if loops are not detected.
+	mappings []driver.TopicMapping // parallel to routes
+	// Parallel to routes; see driver.Instance.RouteID. Nil if loops are not detected.
 	routeIDs  []string
 	evaluator transform.Evaluator
 
 	decodesSparkplug bool
-	retainsMessages  bool // see kind
+	retainsMessages  bool // see driver.Kind
 }
 
 func newRowBuilder(o *config.Connector, routes []config.ConnectorRoute) *rowBuilder {
 	return &rowBuilder{
-		format: rowFormatOf(o), retainsMessages: kindOf(o).retainsMessages,
-		routes: routes, mappings: newTopicMappings(routes, hasFixedDestinations(o)),
+		format: driver.RowFormatOf(o), retainsMessages: driver.KindOf(o).RetainsMessages,
+		routes: routes, mappings: driver.NewTopicMappings(routes, driver.HasFixedDestinations(o)),
 		decodesSparkplug: slices.ContainsFunc(routes, func(r config.ConnectorRoute) bool { return r.DecodesSparkplug() }),
 	}
 }
+
+// errLoop is the result for a message that matches a local route that it has already passed.
+var errLoop = errors.New("the message has already passed this local route")
 
 // routedMessage is the result of applying the routes to a message.
 type routedMessage struct {
@@ -59,7 +64,7 @@ func (b *rowBuilder) applyRoutes(m *transform.Input, props []byte, findBirth fun
 		m.Sparkplug = sync.OnceValues(func() (*transform.SparkplugMessage, error) { return decodeSparkplug(m, findBirth) })
 	}
 	for i := range b.routes {
-		destination, matches := appendTopic(nil, b.mappings[i:i+1], name)
+		destination, matches := driver.AppendTopic(nil, b.mappings[i:i+1], name)
 		if !matches {
 			continue
 		}
@@ -87,7 +92,7 @@ func (b *rowBuilder) applyRoutes(m *transform.Input, props []byte, findBirth fun
 		if !t.Reshapes() {
 			out.rows = nil
 		}
-		if b.format.writesRows() && !hasColumns(out.route) {
+		if b.format.WritesRows() && !driver.HasColumns(out.route) {
 			err = b.addDefaultColumns(&out, m)
 		}
 		return out, err
@@ -102,12 +107,8 @@ func divertFailure(r *config.ConnectorRoute, name []byte, err error) routedMessa
 	if err != nil {
 		out.failure = queues.SanitizeReason(err.Error())
 	}
-	out.destination, _ = appendTopic(nil, newTopicMappings([]config.ConnectorRoute{{Filter: r.Filter, Topic: r.Else}}, false), name)
+	out.destination, _ = driver.AppendTopic(nil, driver.NewTopicMappings([]config.ConnectorRoute{{Filter: r.Filter, Topic: r.Else}}, false), name)
 	return out
-}
-
-func hasColumns(r *config.ConnectorRoute) bool {
-	return r.Transform != nil && len(r.Transform.Columns) > 0
 }
 
 // addDefaultColumns turns each item in out.rows into a row with the default columns. If out.rows is
@@ -119,7 +120,7 @@ func (b *rowBuilder) addDefaultColumns(out *routedMessage, m *transform.Input) e
 		switch isText := utf8.Valid(m.Payload); {
 		case isText && json.Valid(m.Payload):
 			payload = transform.JSON(m.Payload)
-		case isText && !b.format.requiresJSON:
+		case isText && !b.format.RequiresJSON:
 			payload = string(m.Payload)
 		default:
 			raw = append([]byte{}, m.Payload...)
@@ -127,7 +128,7 @@ func (b *rowBuilder) addDefaultColumns(out *routedMessage, m *transform.Input) e
 		out.rows, out.size = []transform.Row{{payload}}, len(m.Payload)
 	}
 	topic := m.Topic
-	if !b.format.storesLocalTopic {
+	if !b.format.StoresLocalTopic {
 		topic = string(out.destination)
 	}
 	out.size += len(out.rows) * (len(topic) + 128)
@@ -135,14 +136,17 @@ func (b *rowBuilder) addDefaultColumns(out *routedMessage, m *transform.Input) e
 		return err
 	}
 	for i, row := range out.rows {
-		out.rows[i] = b.format.defaultRow(m, topic, row[0], raw)
+		out.rows[i] = b.format.DefaultRow(m, topic, row[0], raw)
 	}
 	return nil
 }
 
-// encodeRows returns the rows in the connector's format, which must have an encode function.
-func (b *rowBuilder) encodeRows(r *routedMessage, arrival time.Time, position pointPosition) ([]byte, error) {
-	return b.format.encode(r, b.format.listColumns(r.route), arrival, position)
+// encodeRows returns the rows in the connector's format, which must have an Encode function.
+func (b *rowBuilder) encodeRows(r *routedMessage, arrival time.Time, partition int, offset uint64) ([]byte, error) {
+	return b.format.Encode(&driver.RoutedRows{
+		Route: r.route, Columns: b.format.ListColumns(r.route), Rows: r.rows, PayloadSize: r.payloadSize,
+		Arrival: arrival, Partition: partition, Offset: offset,
+	})
 }
 
 // decodeUserProperties returns the user properties in props. If a name occurs more than once, its

@@ -7,6 +7,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/config/transform"
+	_ "github.com/millrace-mq/millrace/internal/connector/kinds" // for their row formats
 )
 
 func TestRowSizeLimitCoversDefaultColumnsAndEscapes(t *testing.T) {
@@ -21,7 +22,7 @@ func TestRowSizeLimitCoversDefaultColumnsAndEscapes(t *testing.T) {
 		b := newRowBuilder(&config.Connector{URL: config.URL(c.url), Format: c.format}, []config.ConnectorRoute{route})
 		out, err := b.applyRoutes(&transform.Input{Topic: c.topic, Payload: []byte("[" + strings.Repeat("0,", 3000) + "0]")}, nil, nil)
 		if err == nil && c.format != "" {
-			_, err = b.encodeRows(&out, time.Time{}, pointPosition{})
+			_, err = b.encodeRows(&out, time.Time{}, 0, 0)
 		}
 		if err == nil || !strings.Contains(err.Error(), "exceed the limit") {
 			t.Errorf("%s with the topic %.5s...: got %v", c.url, c.topic, err)

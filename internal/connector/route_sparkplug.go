@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/internal/config/transform"
+	"github.com/millrace-mq/millrace/internal/connector/driver"
 	"github.com/millrace-mq/millrace/internal/protocol/sparkplug"
 	"github.com/millrace-mq/millrace/internal/protocol/sparkplug/births"
 	"github.com/millrace-mq/millrace/internal/store/partition"
@@ -84,11 +85,11 @@ type birthLookup func(t births.Topic, offset uint64) (payload []byte, at uint64,
 
 // findBirth returns the declarations of the birth certificate that preceded m, whose topic is t.
 func (ps *partitionSender) findBirth(t births.Topic, m *outgoingMessage) sparkplug.Birth {
-	if m.isSynced || m.arrival != 0 && !m.hasFirstOffset {
+	if m.isSynced || m.Arrival != 0 && !m.hasFirstOffset {
 		return sparkplug.Birth{} // the position at which m first arrived is unknown
 	}
-	offset := m.offset
-	if m.arrival != 0 {
+	offset := m.Offset
+	if m.Arrival != 0 {
 		offset = m.firstOffset
 	}
 	return ps.births.find(t, offset, ps.p.FindBirth)
@@ -165,6 +166,6 @@ func (s *sourceQueue) isOnlyForAliases(m *partition.Message) bool {
 	} else if len(m.Payload)+len(m.Props) == 0 {
 		return true
 	}
-	_, routed := appendTopic(nil, s.routes, m.Topic)
+	_, routed := driver.AppendTopic(nil, s.routes, m.Topic)
 	return !routed
 }

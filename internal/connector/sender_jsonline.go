@@ -5,6 +5,7 @@ import (
 	"time"
 	"unicode/utf8"
 
+	"github.com/millrace-mq/millrace/internal/connector/driver"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/mqtt"
 )
@@ -21,16 +22,16 @@ type jsonLine struct {
 	Properties []string `json:"properties,omitempty"`
 }
 
-// appendJSONLine appends m to dst as one line of JSON.
-func (ps *partitionSender) appendJSONLine(dst []byte, m *outgoingMessage) []byte {
-	l := jsonLine{ID: ps.messageID(m), Topic: string(m.topic), Time: ps.arrivalDate(m), Retain: m.retain}
-	if utf8.Valid(m.payload) {
-		l.Payload = new(string(m.payload))
+// AppendJSONLine appends m to dst as one line of JSON.
+func (ps *partitionSender) AppendJSONLine(dst []byte, m *driver.Outgoing) []byte {
+	l := jsonLine{ID: ps.MessageID(m), Topic: string(m.Topic), Time: ps.arrivalDate(m), Retain: m.Retain}
+	if utf8.Valid(m.Payload) {
+		l.Payload = new(string(m.Payload))
 	} else {
-		l.Bytes = m.payload
+		l.Bytes = m.Payload
 	}
 	var props mqtt.Properties
-	if props.DecodeForward(message.AppendWithoutPath(nil, m.props)) == nil {
+	if props.DecodeForward(message.AppendWithoutPath(nil, m.Props)) == nil {
 		for key, value := range props.User.All() {
 			l.Properties = append(l.Properties, string(key), string(value))
 		}

@@ -2,6 +2,7 @@ package connector
 
 import (
 	"github.com/millrace-mq/millrace/internal/config"
+	"github.com/millrace-mq/millrace/internal/connector/driver"
 	"github.com/millrace-mq/millrace/internal/store/partition"
 )
 
@@ -10,20 +11,15 @@ import (
 // its other messages wait in the queue. Finished messages of other keys leave the buffer at once,
 // even if a stuck message precedes them.
 
-const (
-	// minKeyShare is chosen so that the shares of about defaultConcurrency keys add up to
-	// maxWindow.
-	minKeyShare = 16
-	maxKeyBytes = 2 * maxBatchBytes
-)
+// maxKeyBytes limits the buffered bytes of one key.
+const maxKeyBytes = 1 << 20
 
-// keyShare returns the number of messages with the same key that a sender buffers, or 0 for no
-// limit. A database takes rows of many keys in each request, so no single key gets stuck.
+// keyShare returns driver.Kind.KeyShare for any kind.
 func keyShare(o *config.Connector) int {
-	if o.Kind() != config.KindWebhook || o.Format != "" {
-		return 0
+	if share := driver.KindOf(o).KeyShare; share != nil {
+		return share(o)
 	}
-	return min(max(minKeyShare, 2*o.Batch), maxWindow)
+	return 0
 }
 
 // keyShares counts the unfinished messages of each key in a sender's buffer. The sender's mu guards
@@ -42,22 +38,22 @@ type keyUsage struct {
 // which the queue has stored m. It differs from m.key if partition_key has changed since. The queue
 // then cannot hold back the right messages, so m is admitted without being counted.
 func (s *keyShares) admit(m *outgoingMessage, stored partition.KeyHash) bool {
-	if m.isInKeyShare = s.limit > 0 && stored != 0 && uint64(stored) == m.key; !m.isInKeyShare {
+	if m.isInKeyShare = s.limit > 0 && stored != 0 && uint64(stored) == m.Key; !m.isInKeyShare {
 		return true
 	}
 	if s.used == nil {
 		s.used = map[uint64]keyUsage{}
 	}
-	u := s.used[m.key]
+	u := s.used[m.Key]
 	if u.messages >= s.limit || u.bytes >= maxKeyBytes {
 		u.isWaiting = true
-		s.used[m.key] = u
+		s.used[m.Key] = u
 		return false
 	}
 	m.keyBytes = m.size()
 	u.messages++
 	u.bytes += m.keyBytes
-	s.used[m.key] = u
+	s.used[m.Key] = u
 	return true
 }
 
@@ -67,14 +63,14 @@ func (s *keyShares) remove(m *outgoingMessage) (wantsMore bool) {
 	if !m.isInKeyShare {
 		return false
 	}
-	u := s.used[m.key]
+	u := s.used[m.Key]
 	u.messages--
 	u.bytes -= m.keyBytes
 	if u.isWaiting && u.messages <= s.limit/2 && u.bytes <= maxKeyBytes/2 {
 		u.isWaiting, wantsMore = false, true
 	}
-	if s.used[m.key] = u; u.messages == 0 {
-		delete(s.used, m.key)
+	if s.used[m.Key] = u; u.messages == 0 {
+		delete(s.used, m.Key)
 	}
 	return wantsMore
 }

@@ -3,6 +3,7 @@ package connector
 import (
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/connector/driver"
 	"github.com/millrace-mq/millrace/internal/queues"
 )
 
@@ -36,7 +37,7 @@ const (
 
 // isReady reports whether there is a message to take that is still beyond the last buffered offset.
 func (s *scout) isReady(last uint64) bool {
-	return s.message != nil && !s.isTaken && s.message.offset > last
+	return s.message != nil && !s.isTaken && s.message.Offset > last
 }
 
 func (s *scout) take() *outgoingMessage {
@@ -54,11 +55,11 @@ func (s *scout) retryFailed() {
 	}
 }
 
-// canScan reports whether findScout may look for a control. At QoS 2, a message beyond the buffer
-// has no packet identifier yet. The caller must hold mu.
+// canScan reports whether findScout may look for a control. With a sequenced sink, a message beyond
+// the buffer has no identifier yet. The caller must hold mu.
 func (ps *partitionSender) canScan(now time.Time) bool {
 	s := &ps.scout
-	return ps.isFull() && ps.once == nil && ps.from.isOwnQueue() && !now.Before(s.scanAt) && len(s.sentAhead) < maxSentAhead
+	return ps.isFull() && ps.sequence == nil && ps.from.isOwnQueue() && !now.Before(s.scanAt) && len(s.sentAhead) < maxSentAhead
 }
 
 // findScout loads the next message to send ahead, if that is wanted. It reports whether it was.
@@ -77,15 +78,15 @@ func (ps *partitionSender) findScout() bool {
 		}
 		s.isAtEnd = false
 	} else if m := s.message; m != nil && !m.done {
-		s.skipped[m.key], s.hasFailed = true, true
+		s.skipped[m.Key], s.hasFailed = true, true
 	}
 	ps.releaseScout()
 	for i := ps.first; i < ps.next; i++ {
 		if m := ps.slot(i); !m.done {
-			s.skipped[m.key] = true
+			s.skipped[m.Key] = true
 		}
 	}
-	for began, count := time.Now(), 1; time.Since(began) < scanPause; count = min(4*count, maxWindow) {
+	for began, count := time.Now(), 1; time.Since(began) < scanPause; count = min(4*count, driver.MaxWindow) {
 		from := s.next
 		ps.mu.Unlock()                                 // the partition's lock comes first
 		list, _, _ := ps.p.Peek(from, count, minBytes) // after an error, the next scan tries again
@@ -105,18 +106,18 @@ func (ps *partitionSender) findScout() bool {
 // loadScout loads the first message of list that may be sent ahead, and reports whether there is
 // one. The caller must hold mu.
 func (ps *partitionSender) loadScout(list []queues.StoredMessage) bool {
-	s, now := &ps.scout, ps.c.set.o.Queues.Clock().Now()
+	s, now := &ps.scout, ps.c.Now()
 	for i := range list {
-		k, m := &list[i], &outgoingMessage{at: uint16(ps.capacity())}
+		k, m := &list[i], &outgoingMessage{Index: uint16(ps.capacity())}
 		s.next = k.Offset + 1
 		if k.Settled || s.sentAhead[k.Offset] || k.Message.NotBefore > now || ps.from.isOnlyForAliases(&k.Message) ||
 			!ps.load(m, &k.Message, k.Offset, k.Time) {
 			continue
 		}
 		if k.Offset < s.from {
-			s.skipped[m.key] = true
+			s.skipped[m.Key] = true
 		}
-		if !s.skipped[m.key] && !ps.c.isStale(m, now, ps.connectedAt.Load()) {
+		if !s.skipped[m.Key] && !ps.c.isStale(m, now, ps.connectedAt.Load()) {
 			s.message, s.isTaken = m, false
 			return true
 		}
@@ -139,11 +140,11 @@ func (ps *partitionSender) recordScoutResult(result sendResult) {
 	s, m := &ps.scout, ps.scout.message
 	m.done = true
 	ps.diagnosis.endTrial(m)
-	if result == (sendResult{at: m.at}) {
+	if result == (sendResult{at: m.Index}) {
 		if s.sentAhead == nil {
 			s.sentAhead = map[uint64]bool{}
 		}
-		s.sentAhead[m.offset] = true
+		s.sentAhead[m.Offset] = true
 		ps.recordSent(m)
 	}
 }

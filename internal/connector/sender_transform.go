@@ -8,6 +8,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/config/transform"
+	"github.com/millrace-mq/millrace/internal/connector/driver"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/protocol/sparkplug"
 	"github.com/millrace-mq/millrace/internal/protocol/sparkplug/births"
@@ -29,25 +30,20 @@ const (
 // transformState is the part of an outgoingMessage that only routes with expressions or rows use.
 type transformState struct {
 	qos                uint8
-	arrival            int64 // date of first arrival in Unix milliseconds, if redriven; otherwise 0
 	clientID, username string
 	// firstOffset is the offset that a redriven Sparkplug B message had at first.
 	firstOffset    uint64
 	hasFirstOffset bool
 	isSynced       bool // see partition.Message.IsSynced
 
-	transformed bool
-	route       *config.ConnectorRoute
-	failure     string          // why the message goes to the route's else topic, or ""
-	rows        []transform.Row // nil if the rows are encoded as the payload
-	rowBytes    int             // approximate size of rows
-	original    []byte          // payload as published, if it was replaced and isStale needs it
-	addedBytes  int             // memory that the transformation added to the buffer
+	isTransformed bool
+	original      []byte // payload as published, if it was replaced and isStale needs it
+	addedBytes    int    // memory that the transformation added to the buffer
 }
 
 // needsRowBuilder reports whether messages must pass through a rowBuilder before they are sent.
 func needsRowBuilder(o *config.Connector, routes []config.ConnectorRoute) bool {
-	return rowFormatOf(o).writesRows() || kindOf(o).routeID != nil || slices.ContainsFunc(routes, func(r config.ConnectorRoute) bool { return r.Transform != nil })
+	return driver.RowFormatOf(o).WritesRows() || driver.KindOf(o).MarksRoutes || slices.ContainsFunc(routes, func(r config.ConnectorRoute) bool { return r.Transform != nil })
 }
 
 // usesVariable reports whether an expression of the routes reads the named variable.
@@ -64,8 +60,8 @@ func usesVariable(routes []config.ConnectorRoute, name string) bool {
 // the stored properties. copyProperties removes that metadata and stores it in fields of m.
 func (ps *partitionSender) copyProperties(m *outgoingMessage, stored partition.Message) {
 	m.transformState = transformState{qos: stored.QoS, isSynced: stored.IsSynced()}
-	m.arrival, stored.Props = queues.CutArrival(&stored)
-	if m.arrival != 0 {
+	m.Arrival, stored.Props = queues.CutArrival(&stored)
+	if m.Arrival != 0 {
 		m.firstOffset, m.hasFirstOffset, stored.Props = ps.p.CutPosition(stored.Topic, stored.Props)
 	}
 	// Always remove the publisher's identity from the properties. Even if identities are no longer
@@ -73,7 +69,7 @@ func (ps *partitionSender) copyProperties(m *outgoingMessage, stored partition.M
 	clientID, username, rest := queues.CutPublisher(stored.Props)
 	m.clientID, m.username, stored.Props = message.UnescapeText(string(clientID)), message.UnescapeText(string(username)), rest
 	props, retained := queues.CutRetainMarker(&stored)
-	m.props, m.retain = append(m.props[:0], props...), retained
+	m.Props, m.Retain = append(m.Props[:0], props...), retained
 }
 
 // transformBatch transforms the messages in list that have not been transformed yet, and returns
@@ -87,17 +83,17 @@ func (ps *partitionSender) transformBatch(list []*outgoingMessage) []*outgoingMe
 	var results []sendResult
 	kept, began := list[:0], time.Now()
 	for i, m := range list {
-		if !m.transformed && i > 0 && ps.deferRest(list[i:], time.Since(began) > maxTransformTime) {
+		if !m.isTransformed && i > 0 && ps.deferRest(list[i:], time.Since(began) > maxTransformTime) {
 			break
 		}
-		if m.transformed {
+		if m.isTransformed {
 			kept = append(kept, m)
 		} else if send, err := ps.transformMessage(m); send {
 			kept = append(kept, m)
 		} else if errors.Is(err, errLoop) {
-			results = append(results, sendResult{at: m.at, looped: true})
+			results = append(results, sendResult{at: m.Index, looped: true})
 		} else {
-			results = append(results, sendResult{at: m.at, err: err, filtered: err == nil})
+			results = append(results, sendResult{at: m.Index, err: err, filtered: err == nil})
 		}
 	}
 	ps.handleResults(results, nil)
@@ -126,26 +122,25 @@ func (ps *partitionSender) deferRest(rest []*outgoingMessage, late bool) bool {
 // hasTooManyRows reports whether the buffered rows use so much memory that transformation must
 // pause until some messages are acknowledged. The caller must hold mu.
 func (ps *partitionSender) hasTooManyRows() bool {
-	return ps.rowBytes > maxBytes || ps.rowBytes > 4*minBytes && ps.c.set.isOverBudget()
+	return ps.rowBytes > driver.MaxBytes || ps.rowBytes > 4*minBytes && ps.c.set.isOverBudget()
 }
 
 // transformMessage applies the routes to m, and reports whether there is anything to send.
 func (ps *partitionSender) transformMessage(m *outgoingMessage) (send bool, err error) {
 	in := transform.Input{
-		Topic: string(m.from), Payload: m.payload, Time: ps.arrivalDate(m), ClientID: m.clientID, Username: m.username, Retain: m.retain, QoS: int(m.qos),
-		UserProperties: func() map[string]any { return decodeUserProperties(m.props) },
+		Topic: string(m.From), Payload: m.Payload, Time: ps.arrivalDate(&m.Outgoing), ClientID: m.clientID, Username: m.username, Retain: m.Retain, QoS: int(m.qos),
+		UserProperties: func() map[string]any { return decodeUserProperties(m.Props) },
 	}
-	if ps.builder.format.needsID || usesVariable(ps.builder.routes, "id") {
-		in.ID = ps.messageID(m)
+	if ps.builder.format.NeedsID || usesVariable(ps.builder.routes, "id") {
+		in.ID = ps.MessageID(&m.Outgoing)
 	}
-	out, err := ps.builder.applyRoutes(&in, m.props, func(t births.Topic) sparkplug.Birth { return ps.findBirth(t, m) })
+	out, err := ps.builder.applyRoutes(&in, m.Props, func(t births.Topic) sparkplug.Birth { return ps.findBirth(t, m) })
 	if err != nil || out.route == nil {
 		return false, err
 	}
 	var body []byte
-	if out.rows != nil && ps.builder.format.encode != nil {
-		position := pointPosition{ps.p.Number, m.offset}
-		body, err = ps.builder.encodeRows(&out, in.Time, position)
+	if out.rows != nil && ps.builder.format.Encode != nil {
+		body, err = ps.builder.encodeRows(&out, in.Time, ps.p.Number, m.Offset)
 		if len(body) == 0 {
 			return false, err
 		}
@@ -153,20 +148,20 @@ func (ps *partitionSender) transformMessage(m *outgoingMessage) (send bool, err 
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
 	before := m.size()
-	m.transformed = true
-	m.route = out.route
-	m.topic = out.destination
-	m.failure = out.failure
-	if m.failure != "" {
-		m.retain = false // a failure is an event, not the state of a topic
+	m.isTransformed = true
+	m.Route = out.route
+	m.Topic = out.destination
+	m.Failure = out.failure
+	if m.Failure != "" {
+		m.Retain = false // a failure is an event, not the state of a topic
 	}
-	if out.rows != nil && m.liveOnly && m.retain {
-		m.original = append([]byte{}, m.payload...)
+	if out.rows != nil && m.liveOnly && m.Retain {
+		m.original = append([]byte{}, m.Payload...)
 	}
 	if body != nil {
-		m.payload, m.props = body, message.SetContentType(m.props, "application/json")
+		m.Payload, m.Props = body, message.SetContentType(m.Props, "application/json")
 	} else if out.rows != nil {
-		m.rows, m.rowBytes, m.payload = out.rows, out.size, reuseBuffer(m.payload, reusedBytes)[:0]
+		m.Rows, m.RowBytes, m.Payload = out.rows, out.size, driver.ReuseBuffer(m.Payload, driver.ReusedBytes)[:0]
 	}
 	m.addedBytes = max(0, m.size()-before)
 	ps.addBytes(m.size() - before)
@@ -175,23 +170,23 @@ func (ps *partitionSender) transformMessage(m *outgoingMessage) (send bool, err 
 }
 
 // arrivalDate returns the date at which the broker received m.
-func (ps *partitionSender) arrivalDate(m *outgoingMessage) time.Time {
-	if m.arrival != 0 {
-		return time.UnixMilli(m.arrival).UTC()
+func (ps *partitionSender) arrivalDate(m *driver.Outgoing) time.Time {
+	if m.Arrival != 0 {
+		return time.UnixMilli(m.Arrival).UTC()
 	}
-	date := ps.c.set.o.Queues.Clock().Date(m.time)
-	if ps.builder == nil || ps.builder.format.stabilizeDate == nil {
+	date := ps.c.Queues.Clock().Date(m.Time)
+	if ps.builder == nil || ps.builder.format.StabilizeDate == nil {
 		return date
 	}
-	return ps.builder.format.stabilizeDate(date, m.time)
+	return ps.builder.format.StabilizeDate(date, m.Time)
 }
 
 // awaitBatch waits until batchInterval has passed since the previous batch began, or until enough
 // messages are buffered for an efficient batch. It returns immediately unless the connector writes
 // rows. If s fails meanwhile, awaitBatch returns the error.
-func (ps *partitionSender) awaitBatch(ctx context.Context, s sink, last time.Time) error {
+func (ps *partitionSender) awaitBatch(ctx context.Context, s driver.Sink, last time.Time) error {
 	wait := batchInterval - time.Since(last)
-	if wait <= 0 || ps.builder == nil || !ps.builder.format.writesRows() {
+	if wait <= 0 || ps.builder == nil || !ps.builder.format.WritesRows() {
 		return nil
 	}
 	timer := time.NewTimer(wait)
@@ -199,8 +194,8 @@ func (ps *partitionSender) awaitBatch(ctx context.Context, s sink, last time.Tim
 	for !ps.hasFullBatch() {
 		select {
 		case <-ps.wake:
-		case <-s.ended():
-			return s.err()
+		case <-s.Ended():
+			return s.Err()
 		case <-timer.C:
 			return nil
 		case <-ctx.Done():
@@ -213,6 +208,6 @@ func (ps *partitionSender) awaitBatch(ctx context.Context, s sink, last time.Tim
 func (ps *partitionSender) hasFullBatch() bool {
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
-	full := uint64(ps.diagnosis.inFlightLimit(maxWindow / 2))
+	full := uint64(ps.diagnosis.inFlightLimit(driver.MaxWindow / 2))
 	return ps.next-ps.sent >= full || ps.next > ps.sent && (ps.fullAt > 0 || ps.diagnosis.isIsolating())
 }

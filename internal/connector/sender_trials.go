@@ -6,18 +6,13 @@ import (
 	"slices"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/connector/driver"
+	"github.com/millrace-mq/millrace/internal/connector/progress"
 	"github.com/millrace-mq/millrace/internal/platform/wake"
 )
 
 // This file connects a sender to its diagnosis. It reports results, and carries out the trials and
 // verdicts.
-
-// emptyWriter is a sink that can test its endpoint without sending a message.
-type emptyWriter interface {
-	// writeNothing returns a *requestError if the endpoint answers with an error that may only mean
-	// that it does not accept empty writes. It returns a *retryAfterError if the endpoint is down.
-	writeNothing(ctx context.Context) error
-}
 
 // quietPeriod returns how long a new connection must stay open before it sends a message.
 func (ps *partitionSender) quietPeriod() time.Duration {
@@ -32,18 +27,18 @@ func (ps *partitionSender) view() bufferView {
 }
 
 // pickTrial carries out the next step of the diagnosis, and returns the messages to send. All
-// offsets are below bound; see exactlyOnceState. The caller must hold mu.
+// offsets are below bound; see driver.SequencedSink. The caller must hold mu.
 func (ps *partitionSender) pickTrial(window int, bound uint64) []*outgoingMessage {
 	now := time.Now()
 	hasMessages := ps.first < ps.next
-	if ps.once != nil && hasMessages {
-		bound = min(bound, ps.slot(ps.first).offset+maxWindow)
+	if ps.sequence != nil && hasMessages {
+		bound = min(bound, ps.slot(ps.first).Offset+driver.MaxWindow)
 	}
 	next := ps.diagnosis.nextTrial(ps.view(), trialConditions{
-		now: now, window: window, bound: bound, jitter: addJitter,
+		now: now, window: window, bound: bound, jitter: driver.AddJitter,
 		isScoutReady: hasMessages && ps.scout.isReady(ps.endOffset-1),
 		canScan:      ps.canScan(now),
-		isConcurrent: ps.isConcurrent && (ps.scout.message == nil || !ps.scout.message.inTrial),
+		isConcurrent: ps.isConcurrent && (ps.scout.message == nil || !ps.scout.message.InTrial),
 	})
 	switch next.action {
 	case trialSendScouted:
@@ -54,7 +49,7 @@ func (ps *partitionSender) pickTrial(window int, bound uint64) []*outgoingMessag
 		ps.wakeAt(next.wakeAt)
 	case trialBackOff:
 		ps.down = true
-		ps.recordFailure(next.cause)
+		ps.RecordFailure(next.cause)
 		ps.wakeAt(next.wakeAt)
 	case trialNewRound:
 		ps.scout.retryFailed()
@@ -87,39 +82,43 @@ func (ps *partitionSender) retryNow() {
 
 // handleFailedRequest runs the experiment for a failed request. It returns an error if the endpoint
 // is down. Otherwise the sender continues with the same sink.
-func (ps *partitionSender) handleFailedRequest(ctx context.Context, s sink, failure *requestError) error {
+func (ps *partitionSender) handleFailedRequest(ctx context.Context, s driver.Sink, failure *driver.RequestError) error {
 	if err := ps.testEndpoint(ctx, s, failure); err != nil {
 		return err
 	}
 	ps.mu.Lock()
 	ps.rewind()
-	v := ps.diagnosis.recordFailedRequest(ps.view(), failure, time.Now())
+	request := failedRequest{RequestError: failure}
+	for _, m := range failure.Messages {
+		request.messages = append(request.messages, ps.byIndex(m.Index))
+	}
+	v := ps.diagnosis.recordFailedRequest(ps.view(), request, time.Now())
 	// Report the connection as down after repeated timeouts. The diagnosis would take many more
 	// timeouts to confirm that, and nothing is delivered meanwhile.
-	if errors.Is(failure, errNoResponse) && ps.diagnosis.failures > 1 {
+	if errors.Is(failure, driver.ErrNoResponse) && ps.diagnosis.failures > 1 {
 		ps.down = true
-		ps.recordFailure(failure)
+		ps.RecordFailure(failure)
 	}
 	ps.mu.Unlock()
 	if v.deadLetter != nil {
-		ps.handleResults([]sendResult{{at: failure.messages[0].at, err: v.deadLetter}}, nil)
+		ps.handleResults([]sendResult{{at: failure.Messages[0].Index, err: v.deadLetter}}, nil)
 	} else if v.pauses {
-		sleepWithJitter(ctx, minBackoff)
+		driver.SleepWithJitter(ctx, driver.MinBackoff)
 	}
 	return nil
 }
 
 // testEndpoint sends an empty write, if the sink can. It returns an error if the endpoint is down.
-func (ps *partitionSender) testEndpoint(ctx context.Context, s sink, failure *requestError) error {
-	w, ok := s.(emptyWriter)
+func (ps *partitionSender) testEndpoint(ctx context.Context, s driver.Sink, failure *driver.RequestError) error {
+	w, ok := s.(driver.EmptyWriter)
 	if !ok {
 		return nil
 	}
-	ps.recordActivity()
-	err := w.writeNothing(ctx)
+	ps.RecordActivity()
+	err := w.WriteNothing(ctx)
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
-	failure.rejects, err = ps.diagnosis.recordEmptyWrite(failure, err)
+	failure.Rejects, err = ps.diagnosis.recordEmptyWrite(failure, err)
 	return err
 }
 
@@ -136,11 +135,11 @@ func (ps *partitionSender) rewind() {
 
 // listInFlight returns the messages that await their result. The caller must hold mu.
 func (ps *partitionSender) listInFlight() (list []*outgoingMessage) {
-	if m := ps.scout.message; m != nil && m.inTrial {
+	if m := ps.scout.message; m != nil && m.InTrial {
 		return []*outgoingMessage{m}
 	}
 	for i := ps.first; i < ps.next; i++ {
-		if m := ps.slot(i); !m.done && (m.inTrial || !ps.diagnosis.isIsolating() && i < ps.sent) {
+		if m := ps.slot(i); !m.done && (m.InTrial || !ps.diagnosis.isIsolating() && i < ps.sent) {
 			list = append(list, m)
 		}
 	}
@@ -150,37 +149,30 @@ func (ps *partitionSender) listInFlight() (list []*outgoingMessage) {
 // handleFailedConnection runs the experiment for a connection that ended for the given reason, and
 // returns the error to report.
 func (ps *partitionSender) handleFailedConnection(why error) error {
-	refusal, refused := errors.AsType[*messageRefusedError](why)
-	_, isOutage := errors.AsType[*retryAfterError](why)
+	refusal, refused := errors.AsType[*driver.RefusalError](why)
+	_, isOutage := errors.AsType[*driver.OutageError](why)
 	ps.mu.Lock()
 	failed := ps.listInFlight()
-	if refused && slices.Contains(failed, ps.byIndex(refusal.at)) {
-		failed = []*outgoingMessage{ps.byIndex(refusal.at)}
+	if refused && slices.Contains(failed, ps.byIndex(refusal.Index)) {
+		failed = []*outgoingMessage{ps.byIndex(refusal.Index)}
 	}
 	v := ps.diagnosis.recordFailedConnection(ps.view(), connectionFailure{
 		why: why, messages: failed, openedAt: ps.openedAt, lastActivity: ps.lastActivity,
-		mayBeSlow: ps.bytes > writeSize || ps.c.kind.hasSlowBatches,
+		mayBeSlow: ps.bytes > progress.WriteSize || ps.c.Kind.HasSlowBatches,
 	}, time.Now())
 	if v.doublesTimeout {
-		ps.doublings = min(ps.doublings+1, maxTimeoutDoublings)
+		ps.doublings = min(ps.doublings+1, driver.MaxTimeoutDoublings)
 	}
 	ps.rewind()
 	ps.mu.Unlock()
 	if v.deadLetter != nil {
-		ps.handleResults([]sendResult{{at: failed[0].at, err: v.deadLetter}}, nil)
+		ps.handleResults([]sendResult{{at: failed[0].Index, err: v.deadLetter}}, nil)
 	}
-	if len(failed) > 0 && !isOutage && ps.usesSharedConnection() {
+	if len(failed) > 0 && !isOutage && ps.UsesSharedConnection() {
 		wake.Signal(ps.c.receiver.Load().retry) // the sender's backoff paces the experiment
 	}
 	if v.reconnectsAtOnce {
 		return &retryAtOnceError{why}
 	}
 	return why
-}
-
-// inFlightLimit is like diagnosis.inFlightLimit, but acquires mu.
-func (ps *partitionSender) inFlightLimit(window int) int {
-	ps.mu.Lock()
-	defer ps.mu.Unlock()
-	return ps.diagnosis.inFlightLimit(window)
 }

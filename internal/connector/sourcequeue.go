@@ -10,6 +10,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/config"
+	"github.com/millrace-mq/millrace/internal/connector/driver"
 	"github.com/millrace-mq/millrace/internal/platform/clock"
 	"github.com/millrace-mq/millrace/internal/platform/wake"
 	"github.com/millrace-mq/millrace/internal/queues"
@@ -24,7 +25,7 @@ type sourceQueue struct {
 	queue  string
 	group  string // the connector's consumer group in the queue
 	out    []config.ConnectorRoute
-	routes []topicMapping // the routes in out, converted to topic mappings
+	routes []driver.TopicMapping // the routes in out, converted to topic mappings
 
 	workers atomic.Pointer[[]*partitionSender] // nil until the queue is open
 	// Signaled when the queue or the consumer group is deleted.
@@ -51,7 +52,7 @@ func newSources(c *connector, out []config.ConnectorRoute) []*sourceQueue {
 		at[name].out = append(at[name].out, r)
 	}
 	for _, s := range all {
-		s.routes, s.lost, s.held = newTopicMappings(s.out, hasFixedDestinations(&c.o)), make(chan struct{}, 1), make(chan struct{}, 1)
+		s.routes, s.lost, s.held = driver.NewTopicMappings(s.out, driver.HasFixedDestinations(&c.Settings)), make(chan struct{}, 1), make(chan struct{}, 1)
 	}
 	return all
 }
@@ -76,7 +77,7 @@ func (s *sourceQueue) paused() bool {
 	if s.isOwnQueue() {
 		return false
 	}
-	q := s.c.set.o.Queues.Find([]byte(QueueOf(s.c.Name)))
+	q := s.c.Queues.Find([]byte(QueueOf(s.c.Name)))
 	return q != nil && q.Settings().Paused
 }
 
@@ -97,18 +98,18 @@ func (s *sourceQueue) run() {
 			lastLogged = ""
 			continue
 		}
-		if text := err.Error(); text != lastLogged && !errors.Is(err, errNotLeader) && c.stopped.Err() == nil {
+		if text := err.Error(); text != lastLogged && !errors.Is(err, driver.ErrNotLeader) && c.stopped.Err() == nil {
 			lastLogged = text
-			c.set.o.Log.Warn("connector queue is not available yet, retrying", "connector", c.Name, "queue", s.queue, "error", err)
+			c.Log.Warn("connector queue is not available yet, retrying", "connector", c.Name, "queue", s.queue, "error", err)
 		}
-		sleepWithJitter(c.stopped, queueRetryInterval)
+		driver.SleepWithJitter(c.stopped, queueRetryInterval)
 	}
 }
 
 // open returns the queue. A missing queue that is named in a route is created automatically, as it
 // would be for a client.
 func (s *sourceQueue) open() (*queues.Queue, error) {
-	all := s.c.set.o.Queues
+	all := s.c.Queues
 	if q := all.Find([]byte(s.queue)); q != nil {
 		return q, nil
 	}
@@ -136,9 +137,9 @@ func (s *sourceQueue) open() (*queues.Queue, error) {
 func (s *sourceQueue) join(q *queues.Queue) error {
 	c := s.c
 	leads := q.Partitions()[0].Leads() // only the leader has an up-to-date list of consumer groups
-	if c.o.Retained && s.isOwnQueue() && len(s.out) > 0 && !q.HasGroup(s.group) {
+	if c.Settings.Retained && s.isOwnQueue() && len(s.out) > 0 && !q.HasGroup(s.group) {
 		if !leads {
-			return errNotLeader
+			return driver.ErrNotLeader
 		}
 		select { // this sync satisfies any request for another
 		case <-c.resync:
@@ -164,14 +165,16 @@ func (s *sourceQueue) serve(q *queues.Queue) {
 	c := s.c
 	ctx, cancel := context.WithCancel(c.stopped)
 	var running sync.WaitGroup
-	if s.isOwnQueue() && len(c.in) > 0 {
-		k, connect := c.driver.(inboundDriver).newReceiver(q.Partitions()[0])
+	if s.isOwnQueue() && len(c.In) > 0 {
+		k := new(newConnectionKeeper(c, q.Partitions()[0], "inbound"))
+		k.primary = true
+		connect := c.driver.(driver.InboundDriver).NewReceiver(k)
 		c.receiver.Store(k)
-		running.Go(func() { k.run(ctx, k.shouldReceive, c.countTransfers, connect) })
+		running.Go(func() { k.run(ctx, k.ShouldReceive, c.countTransfers, connect) })
 	}
 	var all []*partitionSender
 	consumer := queues.NewConsumer(q, s.group, "", s)
-	consumer.SetWindow(c.bufferSize(), true)
+	consumer.SetWindow(c.BufferSize(), true)
 	if len(s.routes) > 0 {
 		for _, p := range q.Partitions() {
 			all = append(all, newPartitionSender(s, consumer, p))
@@ -182,8 +185,8 @@ func (s *sourceQueue) serve(q *queues.Queue) {
 	for _, w := range all {
 		running.Go(func() { w.run(ctx, w.shouldSend, c.countSettled, w.connect) })
 	}
-	if s.isOwnQueue() && len(s.out) > 0 && c.o.Retained && c.kind.resyncRetained != nil {
-		running.Go(func() { c.kind.resyncRetained(c, ctx, q) })
+	if s.isOwnQueue() && len(s.out) > 0 && c.Settings.Retained && c.Kind.ResendsRetained {
+		running.Go(func() { c.resyncLoop(ctx, q) })
 	}
 	s.retryHeld(ctx, consumer)
 	cancel()
@@ -246,7 +249,7 @@ func (s *sourceQueue) retryHeld(ctx context.Context, consumer *queues.Consumer) 
 		if began := o.Queues.Clock().Now(); o.Sync(ctx) == nil && o.IsCurrent() {
 			s.confirmedAt.Store(began)
 		} else {
-			sleepWithJitter(ctx, queueRetryInterval)
+			driver.SleepWithJitter(ctx, queueRetryInterval)
 		}
 		for _, p := range consumer.Queue.Partitions() {
 			consumer.NotifyRoom(p)

@@ -23,6 +23,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/cluster/replicas"
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/connector"
+	_ "github.com/millrace-mq/millrace/internal/connector/kinds" // registers the drivers
 	"github.com/millrace-mq/millrace/internal/node/admin"
 	"github.com/millrace-mq/millrace/internal/node/bans"
 	"github.com/millrace-mq/millrace/internal/node/configuration"

@@ -160,3 +160,19 @@ func read(t *testing.T, p string) string {
 	}
 	return string(text)
 }
+
+// The kinds of connector and the package that runs them know each other only through the driver.
+func TestConnectorKindsAreIndependent(t *testing.T) {
+	const root = "internal/connector"
+	for _, s := range sources(t) {
+		if s.test || !strings.HasPrefix(s.pkg, root) || s.pkg == root+"/kinds" {
+			continue
+		}
+		own, _ := s.imports()
+		for _, to := range own {
+			if strings.HasPrefix(to, root) && to != root+"/driver" && to != root+"/progress" {
+				t.Errorf("%s may not import %s", s.path, to)
+			}
+		}
+	}
+}

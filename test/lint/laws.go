@@ -66,6 +66,7 @@ var longFunctions = map[string]string{}
 var forTests = map[string]string{
 	"transport/client":              "tests use client features that no command needs",
 	"config.ConnectorKinds":         "a test checks that each kind has a driver",
+	"connector/driver.Registered":   "a test checks that each kind has a driver",
 	"config.WriteReference":         "a test generates docs/reference/configuration.md",
 	"protocol/message.Message.Kept": "tests of packages that store messages check the ownership of the bytes",
 	"node/metrics.WriteReference":   "a test generates docs/reference/metrics.md",

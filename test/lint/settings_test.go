@@ -32,7 +32,8 @@ func checkFieldsUsed(t *testing.T, pkg, tag, complaint string) (seen int) {
 	for _, p := range typedPackages(t) {
 		switch internalPath(p) {
 		case "node", "node/storage", "node/membership", "node/configuration", "node/historyservice", "node/monitor",
-			"queues", "cluster/catalog", "connector", "access":
+			"queues", "cluster/catalog", "access",
+			"connector", "connector/driver", "connector/kafka", "connector/mqtt", "connector/postgres", "connector/webhook":
 			collectUsedFields(p, touched)
 		case pkg:
 			schema = p
