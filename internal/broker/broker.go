@@ -146,16 +146,17 @@ type Broker struct {
 	Share     SessionShare
 	Presence  *status.Tracker
 
-	o        Options
-	limits   atomic.Pointer[Limits] // in effect at the cluster's feature level
-	settings limitSettings
-	poller   *netpoll.Poller
-	loops    []*netpoll.Loop
-	clients  *clientRegistry
-	sockets  socketRegistry
-	unprobed unprobedConnects
-	router   *topic.Router[subscription]
-	clock    *clock.Clock
+	o           Options
+	limits      atomic.Pointer[Limits] // in effect at the cluster's feature level
+	settings    limitSettings
+	poller      *netpoll.Poller
+	loops       []*netpoll.Loop
+	clients     *clientRegistry
+	sockets     socketRegistry
+	unprobed    unprobedConnects
+	pauseChecks pauseChecks
+	router      *topic.Router[subscription]
+	clock       *clock.Clock
 	// expiry is the timer for session expiry and delayed wills. It uses the time from Broker.awake,
 	// which stops while the process is suspended.
 	expiry     *clock.Timer[*Client]

@@ -2,6 +2,7 @@ package broker
 
 import (
 	"errors"
+	"sync"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
@@ -42,7 +43,42 @@ func (c *Connection) watchPause() {
 		return
 	}
 	c.rare.lookahead.checkScheduled = true
-	time.AfterFunc(c.halfKeepAlive(), func() { c.do(c.checkPause) })
+	c.b.pauseChecks.add(c, c.b.Now()+c.halfKeepAlive().Milliseconds(), c.halfKeepAlive())
+}
+
+// pauseCheckMillis is the period within which the checks of pauses share a timer.
+const pauseCheckMillis = 50
+
+// pauseChecks holds the connections whose checkPause is scheduled. An overloaded node pauses most
+// of its clients, and the runtime scans all of its timers whenever one of them moves.
+type pauseChecks struct {
+	mu       sync.Mutex
+	byPeriod map[int64][]*Connection // guarded by mu
+}
+
+// add schedules the check of c for the given node time, which is wait from now.
+func (p *pauseChecks) add(c *Connection, at int64, wait time.Duration) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	period := at / pauseCheckMillis
+	if p.byPeriod[period] == nil {
+		if p.byPeriod == nil {
+			p.byPeriod = map[int64][]*Connection{}
+		}
+		time.AfterFunc(wait, func() { // fires once
+			for _, c := range p.take(period) {
+				c.do(c.checkPause)
+			}
+		})
+	}
+	p.byPeriod[period] = append(p.byPeriod[period], c)
+}
+
+func (p *pauseChecks) take(period int64) []*Connection {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	defer delete(p.byPeriod, period)
+	return p.byPeriod[period]
 }
 
 // checkPause starts scanning ahead for pings if reading is still paused.
