@@ -52,13 +52,16 @@ func (g Groups) read(controller, nameV1, nameV2 string) iter.Seq[string] {
 	}
 }
 
-// MemoryLimit returns the smallest memory limit in bytes, or math.MaxInt64.
+// MemoryLimit returns the smallest memory limit in bytes, or math.MaxInt64. Above memory.high, the
+// kernel slows a process so much that it counts as a limit too.
 func (g Groups) MemoryLimit() int64 {
 	limit := int64(math.MaxInt64)
-	for text := range g.read("memory", "memory.limit_in_bytes", "memory.max") {
-		// An unlimited group has the value "max", which does not parse.
-		if n, err := strconv.ParseInt(strings.TrimSpace(text), 10, 64); err == nil && n > 0 {
-			limit = min(limit, n)
+	for _, name := range []string{"memory.max", "memory.high"} {
+		for text := range g.read("memory", "memory.limit_in_bytes", name) {
+			// An unlimited group has the value "max", which does not parse.
+			if n, err := strconv.ParseInt(strings.TrimSpace(text), 10, 64); err == nil && n > 0 {
+				limit = min(limit, n)
+			}
 		}
 	}
 	return limit

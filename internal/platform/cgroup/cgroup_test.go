@@ -18,10 +18,12 @@ func mountOf(files map[string]string) fstest.MapFS {
 func TestMemoryLimit(t *testing.T) {
 	mount := mountOf(map[string]string{
 		"memory.max": "max\n", "a/memory.max": "3000\n", "a/b/memory.max": "5000\n", "alone/memory.max": "max\n",
+		"slowed/memory.max": "5000\n", "slowed/memory.high": "4000\n", "alone/memory.high": "max\n",
 		"memory/memory.limit_in_bytes": "9223372036854771712\n", "memory/old/memory.limit_in_bytes": "7000\n",
 	})
 	for membership, want := range map[string]int64{
 		"0::/a/b\n":             3000, // the limits of parent cgroups apply too
+		"0::/slowed\n":          4000,
 		"0::/alone\n":           math.MaxInt64,
 		"0::/../../host/path\n": math.MaxInt64,
 		"4:cpu:/old\n3:memory:/old/not/mounted\n0::/\n": 7000,

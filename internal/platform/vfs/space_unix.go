@@ -17,6 +17,6 @@ func diskSpace(dir string) (Space, error) {
 	if err != nil {
 		return Space{}, &os.PathError{Op: "statfs", Path: dir, Err: err}
 	}
-	unit := int64(st.Bsize) // the type of Bsize varies by platform
+	unit := blockUnit(&st)
 	return Space{Free: int64(st.Bavail) * unit, Total: int64(st.Blocks) * unit}, nil
 }
