@@ -138,6 +138,10 @@ func newStore(o *StoreOptions) *Store {
 	return s
 }
 
+// pebbleFormat is part of the data format. With pebble.FormatNewest, an update of the library would
+// convert the tables, and the previous release could no longer open them.
+const pebbleFormat = pebble.FormatValueSeparation
+
 // pebbleOptions fills in the defaults for unset options and returns the corresponding Pebble
 // options.
 func (o *StoreOptions) pebbleOptions() *pebble.Options {
@@ -156,7 +160,7 @@ func (o *StoreOptions) pebbleOptions() *pebble.Options {
 		LBaseMaxBytes: 32 * unit, MaxManifestFileSize: 2 * unit,
 		TargetFileSizes: [7]int64{unit, 2 * unit, 4 * unit, 4 * unit, 4 * unit, 4 * unit, 4 * unit},
 		FS:              &retryFS{FS: syncOrderingFS{o.FS}, onFull: o.OnFull}, DisableWAL: true, MemTableSize: memTable, MaxOpenFiles: 500,
-		FormatMajorVersion: pebble.FormatNewest, Logger: quietLogger{o.Log},
+		FormatMajorVersion: pebbleFormat, Logger: quietLogger{o.Log},
 		// Tables are rarely read except at startup, so level 0 may grow to eight times the flush
 		// threshold before it is compacted. Store.awaitCompaction replaces the write stall.
 		L0CompactionThreshold: 16, L0StopWritesThreshold: math.MaxInt32,
