@@ -161,6 +161,7 @@ func (d *decoder) decodeField(n *yaml.Node, f schemaField, path string) {
 				d.addAt(d.originOf(item), path, "wrong type; every list item must be a string")
 				return
 			}
+			d.refuseBoolean(item, path)
 			list = append(list, item.Value)
 		}
 		f.value.Set(reflect.ValueOf(list))
@@ -180,11 +181,22 @@ func (d *decoder) decodeScalar(n *yaml.Node, f schemaField, path string) {
 		d.addAt(d.originOf(n), path, "missing value; accepted: "+f.accepted())
 	case quoted && wantsPlain:
 		d.addAt(d.originOf(n), path, fmt.Sprintf("wrong type: %q is a quoted string; remove the quotes (accepted: %s)", n.Value, f.accepted()))
+	case f.value.Kind() == reflect.String && !strings.Contains(f.tag.Get("one"), "true") && d.refuseBoolean(n, path):
 	default:
 		if err := assign(f.value, n.Value); err != nil {
 			d.addAt(d.originOf(n), path, err.Error()+" (accepted: "+f.accepted()+")")
 		}
 	}
+}
+
+// refuseBoolean adds an error if n, which must be a name or other text, is a boolean. It reports
+// whether it did. Helm and other tools for YAML 1.1 write a boolean for a name such as y or off.
+func (d *decoder) refuseBoolean(n *yaml.Node, path string) bool {
+	isBoolean := n.Kind == yaml.ScalarNode && n.ShortTag() == "!!bool"
+	if isBoolean {
+		d.addAt(d.originOf(n), path, "wrong type: "+n.Value+" is a boolean; put the text in quotes (Helm also reads y, n, yes, no, on and off as booleans)")
+	}
+	return isBoolean
 }
 
 // decodeEntries decodes a section whose keys are user-chosen names, such as listeners. It replaces

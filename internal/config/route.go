@@ -121,6 +121,13 @@ func (d *decoder) decodeRoutes(n *yaml.Node, into reflect.Value, path string) {
 		switch {
 		case item.Kind == yaml.MappingNode:
 			d.recordOrigins(item, at, 2)
+			for j := 0; j+1 < len(item.Content); j += 2 {
+				if key, value := item.Content[j].Value, resolveAlias(item.Content[j+1]); slices.Contains([]string{"from", "to", "else", "key"}, key) {
+					for _, name := range append(slices.Clip(value.Content), value) {
+						d.refuseBoolean(name, joinKey(at, key))
+					}
+				}
+			}
 			list = append(list, formatRouteMapping(item))
 		case item.Kind == yaml.ScalarNode && routesHaveTag(item.Value):
 			d.addAt(d.originOf(item), at, errTag)

@@ -184,3 +184,29 @@ func write(t *testing.T, file string, content []byte) {
 		t.Fatal(err)
 	}
 }
+
+// Helm reads y and off as booleans, except in text. The chart adds its settings to any style.
+func TestChartTakesConfigAsText(t *testing.T) {
+	const routes = "connectors:\n  r: {url: 'local://', out: [{from: a, to: off, columns: {y: payload.y}}]}\n"
+	for _, text := range []string{
+		routes,
+		"\ufeff---\r\ncluster: # ours\r\n\r\n    # three\r\n    replication_factor: 3\r\nnode:\r\n" + routes,
+		"cluster: {replication_factor: 3}\nnode: {drain_rate: 5}\naccess: {}\n" + routes,
+	} {
+		file := filepath.Join(t.TempDir(), "millrace.yaml")
+		write(t, file, []byte(text))
+		dir, env := render(t, "replicas=3", "--set-file", "config="+file).install(t)
+		got, _ := os.ReadFile(filepath.Join(dir, "millrace.yaml"))
+		for _, part := range []string{routes, "join: [", "users: ", `drain_timeout: "45s"`} {
+			if !strings.Contains(string(got), strings.TrimSpace(part)) {
+				t.Errorf("%q is missing from:\n%s", part, got)
+			}
+		}
+		check(t, env, "-c", filepath.Join(dir, "millrace.yaml"))
+	}
+	file := filepath.Join(t.TempDir(), "values.yaml")
+	write(t, file, []byte("config:\n  "+strings.ReplaceAll(routes, "\n", "\n  ")))
+	if out, err := helmTemplate(t, "replicas=3", "-f", file); err == nil || !strings.Contains(out, "reads as a boolean") {
+		t.Errorf("a mapping with the name y: %v: %.300s", err, out)
+	}
+}

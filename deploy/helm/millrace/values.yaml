@@ -11,13 +11,12 @@ image:
 imagePullSecrets: []
 
 # Node configuration, in the format of millrace.yaml (see docs/reference/configuration.md). The chart adds the
-# addresses and certificates of the cluster.
+# addresses and certificates of the cluster. It can be a mapping, or text as with --set-file config=millrace.yaml.
+# In a mapping, Helm reads y, n, yes, no, on and off as booleans, unless they are in quotes.
+#
+# The chart sets node.drain_rate to 1000 and node.drain_timeout to 45s, unless you set them. Keep drain_timeout
+# below 50s, because Kubernetes kills a stopping pod after 60 seconds.
 config:
-  node:
-    # A stopping pod disconnects this many clients per second, or more if that would take longer than half of
-    # drain_timeout. Keep drain_timeout below 50s, because Kubernetes kills the pod after 60 seconds.
-    drain_rate: 1000
-    drain_timeout: 45s
 
 # Whether to add the user millrace-client, with a generated password in the Secret RELEASE-millrace-credentials.
 # It has no effect if config.access.users names your own password file. auto is true, but stops the upgrade of a

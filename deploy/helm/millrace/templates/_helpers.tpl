@@ -15,7 +15,7 @@ The following conditions are "true" or empty. With --reuse-values, a release tha
 publicMetrics has neither value. It keeps its behavior: no generated user, and public metrics.
 */ -}}
 {{- define "millrace.hasUser" -}}
-{{ if and (has (toString .Values.generateUser) (list "auto" "true")) (not (dig "access" "users" "" .Values.config)) }}true{{ end }}
+{{ if and (has (toString .Values.generateUser) (list "auto" "true")) (not (dig "access" "users" "" (include "millrace.settings" . | fromYaml))) }}true{{ end }}
 {{- end }}
 {{- define "millrace.hasPublicMetrics" -}}
 {{ if and .Values.metrics (or (not (hasKey .Values "publicMetrics")) (eq (toString .Values.publicMetrics) "true")) }}true{{ end }}
@@ -30,7 +30,7 @@ publicMetrics has neither value. It keeps its behavior: no generated user, and p
 {{- /* The values about access that the operator has not set, separated by commas. */ -}}
 {{- define "millrace.defaulted" -}}
 {{- $values := list -}}
-{{- if not (dig "access" "anonymous" "" .Values.config | toString) }}{{ $values = append $values "config.access.anonymous" }}{{ end -}}
+{{- if not (dig "access" "anonymous" "" (include "millrace.settings" . | fromYaml) | toString) }}{{ $values = append $values "config.access.anonymous" }}{{ end -}}
 {{- if and (include "millrace.hasUser" .) (eq (toString .Values.generateUser) "auto") }}{{ $values = append $values "generateUser" }}{{ end -}}
 {{- if and .Values.metrics (eq (toString .Values.publicMetrics) "auto") }}{{ $values = append $values "publicMetrics" }}{{ end -}}
 {{ join "," $values }}
@@ -58,22 +58,60 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 
 {{- /* The URL scheme of the admin listener: https if it has a certificate, otherwise http. */ -}}
 {{- define "millrace.scheme" -}}
-{{ dig "admin" "tls" "cert" "" .Values.config | empty | ternary "http" "https" }}
+{{ dig "admin" "tls" "cert" "" (include "millrace.settings" . | fromYaml) | empty | ternary "http" "https" }}
+{{- end }}
+
+{{- /* The value config as text, whichever form it has. */ -}}
+{{- define "millrace.settings" -}}
+{{- if kindIs "string" .Values.config -}}
+{{ .Values.config | trimPrefix "\ufeff" | replace "\r\n" "\n" }}
+{{- else if regexMatch `"(true|false)":` (toJson .Values.config) -}}
+{{ fail "config has a name that Helm reads as a boolean, such as y, n, on or off; put it in quotes, or pass config as text" }}
+{{- else if .Values.config -}}
+{{ toYaml .Values.config }}
+{{- end -}}
+{{- end }}
+
+{{- /*
+Takes a list of YAML text, a section, a key and its value. Adds the key to the section unless that has it. It edits the
+text, because parsing and writing it would turn names such as y into booleans.
+*/ -}}
+{{- define "millrace.withDefault" -}}
+{{- $text := index . 0 -}}
+{{- $section := index . 1 -}}
+{{- $line := printf "%s: %s" (index . 2) (index . 3 | toJson) -}}
+{{- $parsed := fromYaml $text -}}
+{{- $start := printf `(?m)^["']?%s["']?:[ \t]*` $section -}}
+{{- if hasKey $parsed "Error" -}}
+{{ fail (print "config is not valid YAML: " $parsed.Error) }}
+{{- else if not (hasKey $parsed $section) -}}
+{{ printf "%s\n%s:\n  %s" $text $section $line }}
+{{- else if hasKey (get $parsed $section | default dict) (index . 2) -}}
+{{ $text }}
+{{- else if regexMatch (print $start `\{`) $text -}}
+{{ regexReplaceAll (print $start `\{`) $text (print "${0}" $line ", ") }}
+{{- else if get $parsed $section -}}
+{{ regexReplaceAll (print $start `.*\n(?:[ \t]*(?:#.*)?\n)*([ \t]+)`) $text (print "${0}" $line "\n${1}") }}
+{{- else -}}
+{{ regexReplaceAll (print $start `.*`) $text (print $section ":\n  " $line) }}
+{{- end -}}
 {{- end }}
 
 {{- /* The node configuration. cluster.join is set in this file, not in the pod's environment, so that adding a node does not restart the running pods. */ -}}
 {{- define "millrace.config" -}}
 {{- $name := include "millrace.name" . -}}
-{{- $config := deepCopy .Values.config -}}
+{{- $text := include "millrace.settings" . -}}
+{{- $text = include "millrace.withDefault" (list $text "node" "drain_timeout" "45s") -}}
+{{- $text = include "millrace.withDefault" (list $text "node" "drain_rate" 1000) -}}
 {{- if gt (int .Values.replicas) 1 -}}
 {{- $nodes := list -}}
 {{- range $i := until (int .Values.replicas) -}}
 {{- $nodes = append $nodes (printf "%s-%d:7946" $name $i) -}}
 {{- end -}}
-{{- $config = mergeOverwrite (dict "cluster" (dict "join" $nodes)) $config -}}
+{{- $text = include "millrace.withDefault" (list $text "cluster" "join" $nodes) -}}
 {{- end -}}
 {{- if include "millrace.hasUser" . -}}
-{{- $config = mergeOverwrite $config (dict "access" (dict "users" "/etc/millrace-credentials/users")) -}}
+{{- $text = include "millrace.withDefault" (list $text "access" "users" "/etc/millrace-credentials/users") -}}
 {{- end -}}
-{{ toYaml $config }}
+{{ $text | trimPrefix "\n" }}
 {{- end }}
