@@ -12,6 +12,8 @@ import (
 type PartitionKey struct {
 	Level    int    // topic level, counted from 1; 0 if unused
 	Property string // name of a user property; empty if unused
+	// JoinsClientEvents gives all events of one client the same key, instead of their topics.
+	JoinsClientEvents bool
 }
 
 // ParsePartitionKey parses a partition_key value: "topic", "level:N" or "property:NAME". An empty

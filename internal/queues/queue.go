@@ -3,6 +3,7 @@ package queues
 import (
 	"bytes"
 	"context"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -63,6 +64,7 @@ func (q *Queue) Partitions() []*Partition { return *q.partitions.Load() }
 func (q *Queue) storeSettings(s *catalog.QueueSettings, level feature.Level, maxCommand int) {
 	q.settings.Store(s)
 	key, _ := config.ParsePartitionKey(s.PartitionKey) // already validated
+	key.JoinsClientEvents = s.PartitionKey == "" && strings.HasPrefix(q.Name, ConnectorGroup+".")
 	q.key.Store(&key)
 	limits := partitionSettings(s, q.Name, level)
 	limit := int64(maxCommand) - commandOverhead
@@ -72,6 +74,8 @@ func (q *Queue) storeSettings(s *catalog.QueueSettings, level feature.Level, max
 	limits.MaxMessageSize = min(limits.MaxMessageSize, max(limit, 1))
 	q.limits.Store(&limits)
 }
+
+var clientEventPrefix = []byte("$events/clients/")
 
 // PartitionKey extracts the partition key from a message. The key is in the user property or topic
 // level that the given config.PartitionKey specifies. If the message lacks that property or level,
@@ -86,6 +90,8 @@ func PartitionKey(by *config.PartitionKey, topic, props []byte) []byte {
 		if value, ok := p.User.Get(by.Property); ok && len(value) > 0 {
 			return value
 		}
+	case by.JoinsClientEvents && bytes.HasPrefix(topic, clientEventPrefix):
+		return topic[:bytes.LastIndexByte(topic, '/')] // without the kind of event
 	case by.Level > 0:
 		n := 0
 		for level := range bytes.SplitSeq(topic, []byte{'/'}) {

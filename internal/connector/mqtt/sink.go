@@ -1,6 +1,7 @@
 package mqtt
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -13,6 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/connector/progress"
 	"github.com/millrace-mq/millrace/internal/protocol/drop"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/internal/queues"
 	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
 )
@@ -230,6 +232,8 @@ func classifyTimeout(err error) error {
 	return err
 }
 
+var queuePrefix = []byte(queues.Prefix)
+
 // bufferPublish appends a PUBLISH for m to the output buffer. It skips the message and returns true
 // if the remote broker already has it, or returns an error if the message can never be sent. The
 // caller must hold the writing mutex.
@@ -260,6 +264,10 @@ func (b *brokerSink) bufferPublish(m *driver.Outgoing, now int64) (taken bool, e
 		if err := b.confine(m); err != nil {
 			return false, err
 		}
+	}
+	// The source queue has applied these, or has captured the message without applying them.
+	if bytes.HasPrefix(m.Topic, queuePrefix) && !b.w.IsOwnQueue() {
+		b.props = message.RemoveUserProperties(b.props, "dedup-id", "delay")
 	}
 	if size := mqtt.PublishSize(b.version, h, len(m.Topic), len(b.props), len(m.Payload)); size > b.maxPacketSize {
 		return false, fmt.Errorf("the packet size of %d bytes exceeds the destination broker's limit of %d bytes", size, b.maxPacketSize)

@@ -6,6 +6,7 @@ import (
 	"encoding/hex"
 	"hash/crc32"
 	"iter"
+	"slices"
 
 	"github.com/millrace-mq/millrace/mqtt"
 )
@@ -128,6 +129,17 @@ func SetContentType(props []byte, contentType string) []byte {
 	}
 	kept = binary.BigEndian.AppendUint16(append(kept, byte(mqtt.PropContentType)), uint16(len(contentType)))
 	return append(kept, contentType...)
+}
+
+// RemoveUserProperties removes the user properties with the given names from props, in place.
+func RemoveUserProperties(props []byte, names ...string) []byte {
+	kept := props[:0]
+	for p := range splitProperties(props) {
+		if !slices.Contains(names, string(p.key)) {
+			kept = append(kept, p.whole...)
+		}
+	}
+	return kept
 }
 
 // FindResponseTopic returns the Response Topic in the encoded properties and its offset, or nil.
