@@ -179,9 +179,6 @@ func (con *Connectors) start(name string, k config.Connector, resync bool) *conn
 	if resync {
 		wake.Signal(c.resync)
 	}
-	for _, filter := range k.LiveOnly {
-		c.liveOnly = append(c.liveOnly, []byte(filter))
-	}
 	c.stopped, c.stop = context.WithCancel(context.Background())
 	c.birthFilters, c.keyShare = k.BirthFilters(), keyShare(&k)
 	predecessor := con.retiring[name]
@@ -298,9 +295,8 @@ type connector struct {
 	sources      []*sourceQueue // queues to send from; the first is the connector's own queue
 	removed      []routeRecord  // filters that were removed from the settings
 	keyShare     int            // see driver.Kind
-	liveOnly     [][]byte
-	birthFilters []string      // see config.Connector.BirthFilters
-	resync       chan struct{} // signaled when the remote broker may lack the retained messages
+	birthFilters []string       // see config.Connector.BirthFilters
+	resync       chan struct{}  // signaled when the remote broker may lack the retained messages
 
 	stopped context.Context
 	stop    context.CancelFunc

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/connector/driver"
 )
 
@@ -120,6 +121,8 @@ type endpointRecord struct {
 	convicted        map[uint64]string
 	controlledBelow  uint64
 	deadLetterBudget int // see deadLettersPerControl
+	// acceptedEnd exceeds the offsets of the messages that were accepted for each route.
+	acceptedEnd map[*config.ConnectorRoute]uint64
 }
 
 // bufferView is the part of a sender's buffer that a diagnosis reads.
@@ -205,6 +208,12 @@ func (d *diagnosis) recordAccepted(b bufferView, m *outgoingMessage) {
 	e.acceptedTotal++
 	e.controlledBelow = max(e.controlledBelow, b.endOffset, m.Offset)
 	delete(e.convicted, m.Key)
+	if m.Route != nil {
+		if e.acceptedEnd == nil {
+			e.acceptedEnd = map[*config.ConnectorRoute]uint64{}
+		}
+		e.acceptedEnd[m.Route] = max(e.acceptedEnd[m.Route], m.Offset+1)
+	}
 	if d.isIsolating() {
 		e.deadLetterBudget = min(e.deadLetterBudget+deadLettersPerControl, maxSentAhead)
 		d.phase = phaseSuspects
@@ -427,6 +436,7 @@ func pickControl(free []*outgoingMessage) (control *outgoingMessage) {
 // verdict is what a sender must do after a failure. The zero value means to retry as usual.
 type verdict struct {
 	deadLetter       error // if not nil, the reason to dead-letter the one message that failed
+	failsRoute       bool  // the message's route is down, even while others work
 	pauses           bool  // wait briefly before the batch is repeated
 	doublesTimeout   bool  // the transfer may only have been slow
 	reconnectsAtOnce bool  // skip the backoff, because the trials have their own
@@ -458,7 +468,7 @@ func (d *diagnosis) recordFailedRequest(b bufferView, failure failedRequest, now
 	}
 	d.failures++
 	switch {
-	case n == 1 && failure.Rejects:
+	case n == 1 && (failure.Rejects || failure.IsOfRoute && d.endpoint.acceptedEnd[m.Route] > m.Offset):
 		v.deadLetter = failure.RequestError
 		d.failures = 0
 		d.ceiling = 0
@@ -467,6 +477,10 @@ func (d *diagnosis) recordFailedRequest(b bufferView, failure failedRequest, now
 		d.proven = !failure.IsTransient && m.failures >= requestStrikes
 		if failure.IsTransient {
 			d.overtakes = nil
+		}
+		if v.failsRoute = failure.IsOfRoute; v.failsRoute { // other routes prove nothing
+			m.suspect, m.strikes = false, 0
+			delete(d.endpoint.convicted, m.Key)
 		}
 		v.deadLetter = d.blame(b, m, failure.RequestError, maxStrikes, now)
 	case n == 1:

@@ -13,7 +13,6 @@ import (
 	"github.com/millrace-mq/millrace/internal/protocol/retained"
 	"github.com/millrace-mq/millrace/internal/queues"
 	"github.com/millrace-mq/millrace/internal/store/partition"
-	"github.com/millrace-mq/millrace/topic"
 )
 
 // retainedPropagationDelay is the time allowed for a change to a retained message to reach all
@@ -152,11 +151,6 @@ func (c *connector) resyncLoop(ctx context.Context, q *queues.Queue) {
 			c.Log.Info("connector is resending retained messages", "connector", c.Name, "messages", count)
 		}
 	}
-}
-
-// isLiveOnly reports whether a local topic matches the live_only setting.
-func (c *connector) isLiveOnly(name []byte) bool {
-	return slices.ContainsFunc(c.liveOnly, func(filter []byte) bool { return topic.Match(filter, name) })
 }
 
 // isStale reports whether m must be dropped at the given node time. That is the case if m has

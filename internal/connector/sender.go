@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/time/rate"
 
+	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/connector/driver"
 	"github.com/millrace-mq/millrace/internal/connector/progress"
 	"github.com/millrace-mq/millrace/internal/platform/wake"
@@ -56,7 +57,8 @@ const (
 	maxBackoff = time.Minute
 )
 
-// retryAtOnceError ends a connection and resets the backoff.
+// retryAtOnceError ends a connection and resets the backoff. It does not unwrap, so its cause
+// blames no message.
 type retryAtOnceError struct{ error }
 
 // partitionSender sends the messages of a partition while this node is its leader. It holds them in
@@ -102,10 +104,13 @@ type partitionSender struct {
 	// doublings is the number of large transfers that timed out. Each one doubles the timeout for
 	// large transfers, because the transfer may only have been slow: a proxy can hide its progress
 	// from the sender.
-	doublings    int
-	sendsSingly  bool // the current sink has one message in each request
-	isConcurrent bool // of the current sink; see trialConditions
-	down         bool // the connection counts as down until a message is accepted
+	doublings        int
+	sendsSingly      bool // the current sink has one message in each request
+	isConcurrent     bool // of the current sink; see trialConditions
+	hasFailedRequest bool // on the current sink; see needsNewSink
+	down             bool // the connection counts as down until a message is accepted
+	// failingRoute, if not nil, is the route whose message must be accepted for that.
+	failingRoute *config.ConnectorRoute
 	// Messages that were acknowledged or expired but are not settled yet.
 	unsettled []partition.LeaseToken
 }
@@ -208,10 +213,10 @@ func (ps *partitionSender) load(m *outgoingMessage, stored *partition.Message, o
 	m.Payload = append(m.Payload[:0], stored.Payload...)
 	m.Key = uint64(stored.Key)
 	if ps.from.isOwnQueue() {
-		m.Key = uint64(partition.KeyOf(queues.PartitionKey(&ps.c.Key, m.From, m.Props)))
+		m.Key = uint64(ps.p.Queue().KeyOf(&partition.Message{Topic: m.From, Props: m.Props}))
 	}
 	m.Digest = ps.checkpoints.Digest(stored.Topic, stored.Payload, time)
-	m.liveOnly = ps.c.isLiveOnly(m.From)
+	m.liveOnly = ps.c.IsLiveOnly(m.From)
 	ps.addBytes(m.size())
 	return true
 }
@@ -299,6 +304,9 @@ func (ps *partitionSender) sendUntilFailure(ctx context.Context, s driver.Sink) 
 	var list []*outgoingMessage
 	var stale []sendResult
 	for ps.tenure == ps.p.Tenure() && ctx.Err() == nil {
+		if cause := ps.needsNewSink(); cause != nil {
+			return &retryAtOnceError{cause}
+		}
 		list, stale = ps.nextBatch(list[:0], stale[:0], s.Window())
 		if len(list)+len(stale) > 0 {
 			began := time.Now()
@@ -398,7 +406,7 @@ func (ps *partitionSender) beginConnection(s driver.Sink, began int64) {
 	failed := ps.currentState().Error != ""
 	ps.mu.Lock()
 	ps.sent, ps.lastActivity = ps.first, time.Now()
-	ps.openedAt = ps.lastActivity
+	ps.openedAt, ps.hasFailedRequest = ps.lastActivity, false
 	concurrent, isConcurrent := s.(driver.ConcurrentSink)
 	ps.isConcurrent, ps.sendsSingly, ps.sequence = isConcurrent, isConcurrent && concurrent.SendsSingly(), nil
 	if sequence, ok := s.(driver.SequencedSink); ok && sequence.IsSequenced() {
@@ -512,6 +520,7 @@ func (ps *partitionSender) discardBuffer(tenure uint64) {
 	ps.fullAt, ps.endOffset, ps.shares.used = 0, 0, nil
 	ps.releaseScout()
 	ps.diagnosis.reset()
+	ps.failingRoute = nil
 	ps.scout = scout{}
 	ps.checkpoints.Reset()
 }

@@ -53,7 +53,7 @@ func (ps *partitionSender) handleResults(list []sendResult, onSettled func()) {
 	// message. If the buffer is empty, for example because the whole backlog has expired, there is
 	// no message to accept, so mark the connection as up now.
 	if ps.down && ps.first == ps.next && ps.rejections < alarmingRejections {
-		ps.down = false
+		ps.down, ps.failingRoute = false, nil
 		ps.RecordConnected()
 	}
 	more, has := ps.sent < ps.next || ps.diagnosis.isIsolating(), len(ps.unsettled)
@@ -90,7 +90,7 @@ func (ps *partitionSender) recordResult(m *outgoingMessage, a sendResult) {
 	case a.expired:
 		detail := ""
 		if m.liveOnly {
-			detail = "the message is not kept for later delivery, because its topic matches the connector's live_only setting"
+			detail = driver.LiveOnlyDetail
 		}
 		ps.unsettled = append(ps.unsettled, m.token)
 		ps.c.ReportDrop(drop.QueueExpired, m.From, detail)
@@ -120,8 +120,8 @@ func (ps *partitionSender) recordSent(m *outgoingMessage) {
 	ps.checkpoints.RecordSent(m.Offset)
 	ps.rejections = 0
 	ps.diagnosis.recordAccepted(ps.view(), m)
-	if ps.down {
-		ps.down = false
+	if ps.down && (ps.failingRoute == nil || ps.failingRoute == m.Route) {
+		ps.down, ps.failingRoute = false, nil
 		ps.RecordConnected()
 	}
 }

@@ -63,6 +63,17 @@ func (ps *partitionSender) pickTrial(window int, bound uint64) []*outgoingMessag
 	return next.messages
 }
 
+// needsNewSink returns the cause of an outage if its next round is due, and would use the sink that
+// has failed. A client can keep an error or an outdated secret for its whole life.
+func (ps *partitionSender) needsNewSink() (cause error) {
+	ps.mu.Lock()
+	defer ps.mu.Unlock()
+	if d := &ps.diagnosis; ps.hasFailedRequest && d.phase == phaseOutage && d.inTrial == 0 && !time.Now().Before(d.nextRound) {
+		return d.lastError
+	}
+	return nil
+}
+
 // wakeAt wakes the sender at the given time, instead of at any time set earlier. The caller must
 // hold mu.
 func (ps *partitionSender) wakeAt(at time.Time) {
@@ -89,13 +100,17 @@ func (ps *partitionSender) handleFailedRequest(ctx context.Context, s driver.Sin
 	ps.mu.Lock()
 	ps.rewind()
 	request := failedRequest{RequestError: failure}
+	ps.hasFailedRequest = true
 	for _, m := range failure.Messages {
 		request.messages = append(request.messages, ps.byIndex(m.Index))
 	}
 	v := ps.diagnosis.recordFailedRequest(ps.view(), request, time.Now())
 	// Report the connection as down after repeated timeouts. The diagnosis would take many more
 	// timeouts to confirm that, and nothing is delivered meanwhile.
-	if errors.Is(failure, driver.ErrNoResponse) && ps.diagnosis.failures > 1 {
+	if v.failsRoute {
+		ps.failingRoute = request.messages[0].Route
+	}
+	if v.failsRoute || errors.Is(failure, driver.ErrNoResponse) && ps.diagnosis.failures > 1 {
 		ps.down = true
 		ps.RecordFailure(failure)
 	}

@@ -44,7 +44,10 @@ type RequestError struct {
 	// IsTransient is true if the error suggests that the endpoint is slow or restarting. No message
 	// then overtakes an earlier one with its key, because such an outage can end at any moment.
 	IsTransient bool
-	Answer      string // the endpoint's answer, without details that differ between requests
+	// IsOfRoute is true if the error may apply to all new messages of one route. Only the success
+	// of a newer message of that route is then evidence against a message.
+	IsOfRoute bool
+	Answer    string // the endpoint's answer, without details that differ between requests
 }
 
 func (e *RequestError) Error() string { return e.Err.Error() }

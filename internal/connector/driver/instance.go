@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"math/rand/v2"
 	"net"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -16,6 +17,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/protocol/retained"
 	"github.com/millrace-mq/millrace/internal/queues"
 	"github.com/millrace-mq/millrace/internal/store/partition"
+	"github.com/millrace-mq/millrace/topic"
 )
 
 // Services holds the parts of a node that drivers may use.
@@ -74,6 +76,7 @@ type Instance struct {
 	Received, DeadLettered, SessionsLost atomic.Int64
 	Rewritten, Lost, LostAt, ForkedAt    atomic.Int64
 
+	liveOnly       [][]byte
 	currentAddress atomic.Int32 // index of the address that last worked; see WithFailover
 }
 
@@ -82,6 +85,9 @@ func NewInstance(s *Services, name string, o config.Connector) *Instance {
 	c := &Instance{Services: s, Name: name, Settings: o, Kind: KindOf(&o)}
 	c.In, _ = config.ParseInRoutes(o.In, c.Kind.HasNamedTopics)
 	c.Key, _ = config.ParsePartitionKey(o.PartitionKey)
+	for _, filter := range o.LiveOnly {
+		c.liveOnly = append(c.liveOnly, []byte(filter))
+	}
 	return c
 }
 
@@ -103,6 +109,14 @@ type Runner interface {
 func (c *Instance) ReportDrop(reason drop.Reason, topic []byte, detail string) {
 	c.Drops.Report(drop.Event{Reason: reason, To: drop.Connector(c.Name), Topic: string(topic), Detail: detail})
 }
+
+// IsLiveOnly reports whether a local topic matches the live_only setting.
+func (c *Instance) IsLiveOnly(name []byte) bool {
+	return slices.ContainsFunc(c.liveOnly, func(filter []byte) bool { return topic.Match(filter, name) })
+}
+
+// LiveOnlyDetail explains the drop of a message that has missed its connection.
+const LiveOnlyDetail = "the message is not kept for later delivery, because its topic matches the connector's live_only setting"
 
 // BufferSize returns the number of messages that a sender can buffer.
 func (c *Instance) BufferSize() int {

@@ -95,13 +95,16 @@ type rowError struct {
 	// At most one of these is true. If neither is, the cause is unknown.
 	isRejection bool // the content of a row is invalid
 	isTransient bool // the server lacks time or resources
+	// lacksPartition is true if the table has no partition for a row. Either the row has a wrong
+	// value, such as a time in 1970, or the partition for all new rows is missing.
+	lacksPartition bool
 }
 
 // Send implements driver.Sink.
 func (s *postgresSink) Send(ctx context.Context, list []*driver.Outgoing) error {
 	rejections, err := s.write(ctx, list, s.beginVerified)
 	if failure, ok := errors.AsType[*rowError](err); ok {
-		return &driver.RequestError{Err: err, Messages: list, IsTransient: failure.isTransient}
+		return &driver.RequestError{Err: err, Messages: list, IsTransient: failure.isTransient, IsOfRoute: failure.lacksPartition}
 	} else if errors.Is(err, driver.ErrNotLeader) {
 		return err
 	} else if err != nil {
@@ -166,7 +169,8 @@ func (s *postgresSink) WriteNothing(ctx context.Context) error {
 
 // writeSeparately writes t.fresh with a savepoint for each message, and returns the rejections by
 // offset. All messages are pipelined, so the number of round trips does not depend on the number of
-// rejections. An error of unknown cause is a rejection if another message was written.
+// rejections. An error of unknown cause is a rejection if another message was written. A
+// missing partition is one if a newer message of the same route was.
 func (s *postgresSink) writeSeparately(ctx context.Context, t *batchTransaction) (map[uint64]error, error) {
 	if err := s.conn.insertNothing(ctx, s.statements); err != nil {
 		return nil, err
@@ -194,6 +198,7 @@ func (s *postgresSink) writeSeparately(ctx context.Context, t *batchTransaction)
 		err = readUntilSync(pipeline)
 	}
 	var unknown error
+	unplaced := map[*config.ConnectorRoute]error{} // since the route's last success
 	for i := 0; err == nil && i < len(t.fresh); i++ {
 		m := t.fresh[i]
 		if err = readUntilSync(pipeline); err != nil {
@@ -205,6 +210,11 @@ func (s *postgresSink) writeSeparately(ctx context.Context, t *batchTransaction)
 			if !failure.isRejection {
 				unknown = failure
 			}
+			if failure.lacksPartition {
+				unplaced[m.Route] = failure
+			}
+		} else if err == nil {
+			delete(unplaced, m.Route)
 		}
 		if err == nil {
 			err = readUntilSync(pipeline)
@@ -212,6 +222,9 @@ func (s *postgresSink) writeSeparately(ctx context.Context, t *batchTransaction)
 	}
 	if closeErr := pipeline.Close(); err != nil || closeErr != nil {
 		return nil, cmp.Or(err, closeErr)
+	}
+	for _, failure := range unplaced {
+		return nil, failure
 	}
 	// Do not record a rejected message as written. If dead-lettering it fails, the queue delivers
 	// the message again, and it would then be skipped as a duplicate.
@@ -340,10 +353,14 @@ func classifyWriteError(err error, s *insertStatement) error {
 	if e.Detail != "" {
 		err = fmt.Errorf("%w: %.200s", err, e.Detail)
 	}
-	const notNullViolation, raiseException, insufficientPrivilege = "23502", "P0001", "42501"
+	const notNullViolation, checkViolation, raiseException, insufficientPrivilege = "23502", "23514", "P0001", "42501"
 	if e.Code == notNullViolation && s != nil && !slices.Contains(s.names, e.ColumnName) {
 		// A trigger or a generated column may derive the value from some rows but not from others.
 		return &rowError{error: fmt.Errorf("the route has no value for a required column: %w", err)}
+	}
+	// A CHECK constraint has the same code, but comes from another routine.
+	if e.Code == checkViolation && e.Routine == "ExecFindPartition" {
+		return &rowError{error: err, lacksPartition: true}
 	}
 	// A row-level security policy rejects a single row with the same error code as a missing
 	// privilege. The name of the server routine distinguishes the two.
@@ -353,7 +370,7 @@ func classifyWriteError(err error, s *insertStatement) error {
 	isRejection := slices.Contains([]string{"22", "23", "44", "54"}, e.Code[:2]) || e.Code == raiseException || violatesPolicy
 	// These are connection exception (08), transaction rollback (40), insufficient resources (53),
 	// object not in prerequisite state (55), operator intervention (57) and system error (58).
-	return &rowError{err, isRejection, slices.Contains([]string{"08", "40", "53", "55", "57", "58"}, e.Code[:2])}
+	return &rowError{error: err, isRejection: isRejection, isTransient: slices.Contains([]string{"08", "40", "53", "55", "57", "58"}, e.Code[:2])}
 }
 
 // appendOffsetRanges appends the offsets of the messages as ranges, each after a comma.
