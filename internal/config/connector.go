@@ -279,6 +279,7 @@ func (c *Connector) check(ps *errorCollector, key string) {
 		ps.add(key+".tls", "'cert' and 'key' must be set together")
 	}
 	c.checkSASL(ps, key)
+	c.checkCompression(ps, key)
 	c.checkFormat(ps, key)
 	c.checkHeaders(ps, key)
 	c.checkTopics(ps, key)
@@ -295,6 +296,23 @@ func (c *Connector) check(ps *errorCollector, key string) {
 	if c.PasswordFile != "" && c.Username == "" {
 		ps.add(key+".username", "missing value; password_file requires a username")
 	}
+}
+
+func (c *Connector) checkCompression(ps *errorCollector, key string) {
+	if accepted := []string{"none", "gzip", "snappy", "lz4", "zstd"}; c.Compression != "" && !slices.Contains(accepted, c.Compression) {
+		ps.add(key+".compression", fmt.Sprintf("%q is not valid (accepted: %s)", c.Compression, strings.Join(accepted, ", ")))
+	}
+}
+
+// HasCompression reports whether a connector has that setting, which a node at feature level 0
+// does not know.
+func (d Document) HasCompression() bool {
+	for key, value := range d {
+		if strings.HasPrefix(key, "connectors.") && strings.HasSuffix(key, ".compression") && value != entryValue {
+			return true
+		}
+	}
+	return false
 }
 
 func (c *Connector) checkSASL(ps *errorCollector, key string) {

@@ -55,7 +55,7 @@ func init() {
 		forms: []formLayout{webhookForm, influxForm},
 	}, {
 		name: KindKafka, plural: "Kafka connectors", schemes: []string{"kafka", "kafkas"}, tlsSchemes: []string{"kafkas"},
-		settings:   []string{"in", "username", "password_file", "sasl_mechanism"},
+		settings:   []string{"in", "username", "password_file", "sasl_mechanism", "compression"},
 		checkRoute: func(_ *Connector, r *ConnectorRoute) error { return r.checkKafkaOut() },
 		forms:      []formLayout{kafkaForm},
 	}, {

@@ -30,8 +30,9 @@ type Connector struct {
 
 	// Local topic filters whose messages are not stored for later. Outbound messages are dropped if
 	// the remote endpoint was unreachable when they were published, except for the current retained
-	// message of a topic. An inbound route whose local topics all match subscribes at QoS 0. Use it
-	// for setpoints and commands that must not arrive late.
+	// message of a topic. So are inbound records from Kafka. A bridge's inbound route whose local
+	// topics all match subscribes at QoS 0. Use it for setpoints and commands that must not arrive
+	// late.
 	LiveOnly []string `yaml:"live_only" label:"Live-only topics" help:"Messages on these topics are dropped during an outage." example:"setpoints/#"`
 
 	// User name for the remote broker or database, or for HTTP Basic authentication. Empty: none.
@@ -69,6 +70,10 @@ type Connector struct {
 	// SASL mechanism for Kafka: scram-sha-512, scram-sha-256 or plain. Empty: either SCRAM
 	// mechanism, or PLAIN over TLS.
 	SASLMechanism string `yaml:"sasl_mechanism" label:"SASL mechanism" help:"By default, SCRAM, or PLAIN over TLS." choices:"scram-sha-512|scram-sha-256|plain"`
+
+	// Compression of the records sent to Kafka: none, gzip, snappy, lz4 or zstd. Azure Event Hubs
+	// accepts only gzip, and its lower tiers only none. Empty: none.
+	Compression string `yaml:"compression" label:"Compression" help:"By default, records are not compressed." choices:"none|gzip|snappy|lz4|zstd"`
 
 	// Client ID on the remote MQTT broker. Both directions share one connection with this ID. A
 	// suffix is appended for each further queue, and for each partition if there are several.
@@ -117,7 +122,8 @@ type Connector struct {
 	Partitions int `yaml:"partitions" min:"1" max:"1000" label:"Partitions" help:"Number of parallel connections. Cannot be changed later." example:"4"`
 
 	// Source of the partition key, which determines message ordering and is the Kafka record key:
-	// topic, level:N for the Nth topic level, or property:NAME for a user property. Empty: topic.
+	// topic, level:N for the Nth topic level, or property:NAME for a user property. Empty: topic,
+	// and the events of one client stay in order too.
 	PartitionKey string `yaml:"partition_key" label:"Partition key" help:"Messages with the same key stay in order. By default, the topic." example:"level:2"`
 
 	// Maximum size of the outbound backlog. See overflow. auto: the backlog may grow while it is

@@ -38,6 +38,9 @@ type endpoint struct {
 	failsAll      atomic.Bool // every message fails like those on odd/#
 	limitsBatches atomic.Bool // so does a batch of more than maxFaultyBatch messages
 
+	// faults holds the failures of TestContract that apply to this type; see contract_test.go.
+	faults contractFaults
+
 	mu       sync.Mutex
 	received map[string][]string // payloads by topic, in order of arrival; guarded by mu
 }
@@ -91,10 +94,10 @@ func writeFile(t *testing.T, content string, mode os.FileMode) string {
 }
 
 func startBrokerEndpoint(t *testing.T, e *endpoint) {
-	far := mosquitto(t, "acl_file "+writeFile(t, "topic readwrite ok/#\ntopic read commands/#\n", 0o600))
+	far := mosquitto(t, "acl_file "+writeFile(t, "pattern readwrite ok/#\npattern read commands/#\n", 0o600))
 	e.link.redirect(far)
 	e.settings, e.reason = []string{"url=" + process.URL(e.link.address()), "out=#"}, "0x87"
-	e.injectFaults = func() { e.injectStreamFaults(t, far) }
+	e.injectFaults, e.faults = func() { e.injectStreamFaults(t, far) }, e.brokerFaults(t, far)
 	c, err := client.Dial(t.Context(), client.Options{URL: far, CleanStart: true})
 	if err == nil {
 		_, err = c.Subscribe(t.Context(), &mqtt.Subscribe{Subscriptions: []mqtt.Subscription{{Filter: []byte("ok/#"), QoS: 1}}})
@@ -138,6 +141,7 @@ func startWebhookEndpoint(t *testing.T, e *endpoint) {
 	}))
 	t.Cleanup(hook.Close)
 	e.link.redirect(hook.Listener.Addr().String())
+	e.faults = e.httpFaults(t, hook.Listener.Addr().String())
 	e.injectFaults = func() { e.injectHTTPFaults(t, hook.Listener.Addr().String()) }
 	e.settings, e.reason = []string{"url=http://" + e.link.address() + "/in?tags=a,b", "out=#"}, "422 Unprocessable Entity: unknown device"
 }
@@ -200,8 +204,11 @@ func findHeader(r *kgo.Record, key string) string {
 	return ""
 }
 
-func startKafkaEndpoint(t *testing.T, e *endpoint) {
+func startKafkaEndpoint(t *testing.T, e *endpoint) { e.startKafka(t) }
+
+func (e *endpoint) startKafka(t *testing.T) (*kgo.Client, *kfake.Cluster) {
 	c, fake := startKafkaCluster(t, e.link)
+	e.faults = e.kafkaFaults(t, c, fake)
 	e.injectFaults = func() { e.injectKafkaFaults(fake) }
 	e.settings, e.reason = []string{"url=kafka://" + e.link.address(), "out=ok/# -> ok,odd/# -> ok,bad/# -> small"}, "topic small: MESSAGE_TOO_LARGE"
 	go func() { // exits when the test ends
@@ -209,6 +216,7 @@ func startKafkaEndpoint(t *testing.T, e *endpoint) {
 			c.PollFetches(t.Context()).EachRecord(func(r *kgo.Record) { e.record(findHeader(r, "mqtt-topic"), string(r.Value)) })
 		}
 	}()
+	return c, fake
 }
 
 // relayArgument makes the test binary act as the program of an exec connector.
@@ -259,4 +267,5 @@ func startProgramEndpoint(t *testing.T, e *endpoint) {
 	e.injectFaults = func() { e.injectStreamFaults(t, ln.Addr().String()) }
 	script := writeFile(t, fmt.Sprintf("#!/bin/sh\nexec %s %s %s\n", self, relayArgument, e.link.address()), 0o700)
 	e.settings, e.reason = []string{"url=exec://" + script, "out=#"}, "unknown device"
+	e.faults = e.programFaults(t, script)
 }

@@ -26,6 +26,7 @@ func startInfluxEndpoint(t *testing.T, e *endpoint) {
 	}
 	response.Body.Close()
 	e.link.redirect(db.Addr)
+	e.faults = e.httpFaults(t, db.Addr)
 	e.injectFaults = func() { e.injectHTTPFaults(t, db.Addr) }
 	const route = "{from: %s/#, to: %[1]s, tags: {topic: topic}, columns: {n: 1, body: text}, types: {body: string}}"
 	e.settings = []string{"url=http://" + e.link.address() + "/write?db=iot", "format=influx", "out=[" + fmt.Sprintf(route, "ok") + "," + fmt.Sprintf(route, "bad") + "," + fmt.Sprintf(route, "odd") + "]"}

@@ -11,8 +11,9 @@ import (
 // shapedLink is a TCP proxy with a bandwidth limit and a delay, which a test can take down.
 type shapedLink struct {
 	net.Listener
-	rate  atomic.Int64 // bytes per second in each direction; 0 means no limit
-	delay atomic.Int64 // one-way delay in nanoseconds
+	rate     atomic.Int64 // bytes per second in each direction; 0 means no limit
+	delay    atomic.Int64 // one-way delay in nanoseconds
+	isFrozen atomic.Bool  // data waits, and connections stay open
 	// attempts counts the connections, including those refused while the link was down.
 	attempts atomic.Int64
 
@@ -29,7 +30,7 @@ func newShapedLink(t *testing.T, to string) *shapedLink {
 		t.Fatal(err)
 	}
 	l := &shapedLink{Listener: ln, to: to}
-	t.Cleanup(func() { ln.Close(); l.setDown(true) })
+	t.Cleanup(func() { ln.Close(); l.setDown(true); l.isFrozen.Store(false) })
 	go func() { // exits when the listener closes
 		for conn, err := ln.Accept(); err == nil; conn, err = ln.Accept() {
 			l.relay(conn)
@@ -90,7 +91,9 @@ func (l *shapedLink) carry(from, to net.Conn) {
 	inTransit := make(chan segment, 1024)
 	go func() { // exits when inTransit is closed
 		for s := range inTransit {
-			time.Sleep(time.Until(s.due))
+			for time.Sleep(time.Until(s.due)); l.isFrozen.Load(); {
+				time.Sleep(10 * time.Millisecond)
+			}
 			if _, err := to.Write(s.data); err != nil {
 				from.Close()
 			}

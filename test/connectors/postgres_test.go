@@ -28,6 +28,7 @@ func startPostgresEndpoint(t *testing.T, e *endpoint) {
 	db.Query("CREATE TABLE arrived (n serial, topic text CONSTRAINT known_device CHECK (topic NOT LIKE 'bad/%'), body text)")
 	e.link.redirect(db.Addr)
 	e.settings = []string{"url=postgres://postgres@" + e.link.address() + "/postgres?sslmode=disable", "out={from: '#', to: arrived, columns: {topic: topic, body: text}}"}
+	e.faults = e.postgresFaults(db)
 	e.reason, e.injectFaults = "known_device", func() { e.injectPostgresFaults(t, db) }
 	go func() { // exits when the test ends
 		for last := "0"; t.Context().Err() == nil; time.Sleep(100 * time.Millisecond) {

@@ -15,3 +15,12 @@ func TestAudienceThatOldNodesMisreadNeedsALevel(t *testing.T) {
 		}
 	}
 }
+
+func TestCompressionNeedsALevel(t *testing.T) {
+	for key, want := range map[string]feature.Level{"connectors.lake.username": feature.Base, "connectors.lake.compression": feature.Keep} {
+		c := Change{Apply: &ApplyConfiguration{Version: &ConfigVersion{Settings: config.Document{key: `"gzip"`}}}}
+		if got, _ := c.RequiredLevel(); got != want {
+			t.Errorf("%s needs level %d, want %d", key, got, want)
+		}
+	}
+}

@@ -64,6 +64,9 @@ func (c *Change) RequiredLevel() (level feature.Level, what string) {
 		if v := c.Apply.Version; v != nil && v.Settings.HasOpenAudience() {
 			return feature.Keep, "a list or the value any in access.jwt.audience"
 		}
+		if v := c.Apply.Version; v != nil && v.Settings.HasCompression() {
+			return feature.Keep, "a connector's compression setting"
+		}
 		for _, s := range c.Apply.Queues {
 			if l, k := feature.OfQueue(&s.Queue); l > level {
 				level, key = l, k

@@ -80,12 +80,15 @@ func (c *connector) kafkaOptions(meter *progress.Meter, prefer256 bool) ([]kgo.O
 	if c.Settings.Username == "" {
 		return o, nil
 	}
-	password, err := c.ReadPassword()
-	if err != nil {
-		return nil, err
+	// The library logs in on each new connection, so it must find a rotated password.
+	readLogin := func(context.Context) (scram.Auth, error) {
+		password, err := c.ReadPassword()
+		return scram.Auth{User: c.Settings.Username, Pass: password}, err
 	}
-	who := scram.Auth{User: c.Settings.Username, Pass: password}
-	all := []sasl.Mechanism{who.AsSha512Mechanism(), who.AsSha256Mechanism(), plain.Auth{User: who.User, Pass: who.Pass}.AsMechanism()}
+	all := []sasl.Mechanism{scram.Sha512(readLogin), scram.Sha256(readLogin), plain.Plain(func(ctx context.Context) (plain.Auth, error) {
+		who, err := readLogin(ctx)
+		return plain.Auth{User: who.User, Pass: who.Pass}, err
+	})}
 	if prefer256 {
 		all[0], all[1] = all[1], all[0]
 	}
@@ -98,8 +101,9 @@ func (c *connector) kafkaOptions(meter *progress.Meter, prefer256 bool) ([]kgo.O
 }
 
 // checkKafkaTopics returns an error that names each topic that is missing or not accessible. Like a
-// producer or consumer, it lets Kafka create missing topics if the cluster allows that.
-func checkKafkaTopics(ctx context.Context, client *kgo.Client, names []string) error {
+// producer or consumer, it lets Kafka create missing topics if the cluster allows that. It also
+// returns Kafka's description of the topics, if there is one.
+func checkKafkaTopics(ctx context.Context, client *kgo.Client, names []string) ([]kmsg.MetadataResponseTopic, error) {
 	request := kmsg.NewPtrMetadataRequest()
 	request.AllowAutoTopicCreation = true
 	for _, name := range names {
@@ -109,7 +113,7 @@ func checkKafkaTopics(ctx context.Context, client *kgo.Client, names []string) e
 	for attempt := 0; ; attempt++ {
 		response, err := request.RequestWith(ctx, client)
 		if err != nil {
-			return err
+			return nil, err
 		}
 		var problems []string
 		for _, t := range response.Topics {
@@ -118,11 +122,11 @@ func checkKafkaTopics(ctx context.Context, client *kgo.Client, names []string) e
 			}
 		}
 		if len(problems) == 0 {
-			return nil
+			return response.Topics, nil
 		}
 		slices.Sort(problems)
 		if attempt == 2 || !driver.SleepWithJitter(ctx, 300*time.Millisecond) {
-			return errors.New(strings.Join(problems, "; "))
+			return response.Topics, errors.New(strings.Join(problems, "; "))
 		}
 	}
 }
@@ -146,7 +150,8 @@ func (c *connector) Try(ctx context.Context) (string, error) {
 	if c.IsDraft {
 		return describeKafkaTopics(ctx, client, names)
 	}
-	return "connected to Kafka; topics found: " + strings.Join(names, ", "), checkKafkaTopics(ctx, client, names)
+	_, err = checkKafkaTopics(ctx, client, names)
+	return "connected to Kafka; topics found: " + strings.Join(names, ", "), err
 }
 
 // describeKafkaTopics is like checkKafkaTopics, but creates no topic. A missing topic is not an

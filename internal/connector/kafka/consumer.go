@@ -1,6 +1,7 @@
 package kafka
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -9,10 +10,13 @@ import (
 	"strings"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/millrace-mq/millrace/internal/connector/driver"
 	"github.com/millrace-mq/millrace/internal/connector/progress"
+	"github.com/millrace-mq/millrace/internal/protocol/drop"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/store/partition"
 	"github.com/millrace-mq/millrace/mqtt"
@@ -31,6 +35,9 @@ type kafkaConsumer struct {
 	// that made a batch fail.
 	serialRemaining int
 	imported        time.Time // when records were last published
+	// stale holds the ends of the partitions when the connection began, for live_only. A record's
+	// timestamp would depend on its producer's clock.
+	stale endOffsets
 }
 
 // NewReceiver implements driver.InboundDriver.
@@ -51,6 +58,21 @@ func (k *kafkaConsumer) connect(ctx context.Context) (err error) {
 		return err
 	}
 	defer k.local.disconnect()
+	k.stale = nil
+	for err = errRecreated; errors.Is(err, errRecreated); {
+		err = k.consume(ctx)
+	}
+	return err
+}
+
+// errRecreated ends a client, because the library does not follow a topic that was created again.
+var errRecreated = errors.New("a topic was created again")
+
+// consume imports records with one Kafka client. A missing topic is reported, but the other topics
+// are still consumed.
+func (k *kafkaConsumer) consume(ctx context.Context) error {
+	opening, cancel := context.WithTimeout(ctx, k.c.ConnectTimeout())
+	defer cancel()
 	names, id := slices.Collect(maps.Keys(k.topics)), k.c.SeparateReceiverID()
 	client, _, err := k.c.connect(opening, new(progress.Meter),
 		kgo.ConsumerGroup(id), kgo.InstanceID(id), kgo.DisableAutoCommit(), kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()),
@@ -59,18 +81,15 @@ func (k *kafkaConsumer) connect(ctx context.Context) (err error) {
 		return err
 	}
 	defer client.Close()
-	// A missing topic is reported, but the other topics are still consumed.
-	var problem error
+	var problem, fetchFailure error
 	var checked time.Time
-	unconfirmed, began := k.LastError() != "", time.Now()
+	ids, unconfirmed, began := topicIDs{}, k.LastError() != "", time.Now()
 	for k.ShouldReceive() {
-		if time.Since(checked) > topicCheckInterval {
-			checking, cancel := context.WithTimeout(ctx, k.c.Settings.Timeout)
-			problem, checked = checkKafkaTopics(checking, client, names), time.Now()
-			cancel()
-			if errors.Is(problem, context.DeadlineExceeded) && time.Since(k.imported) < topicCheckInterval {
-				problem = nil // the request was queued behind records on a slow link
+		if time.Since(checked) > min(topicCheckInterval, k.c.Settings.Timeout) {
+			if problem, err = k.checkTopics(ctx, client, ids); err != nil {
+				return err
 			}
+			problem, fetchFailure, checked = cmp.Or(problem, fetchFailure), nil, time.Now()
 		}
 		if problem != nil && ctx.Err() == nil {
 			k.RecordFailure(problem)
@@ -89,11 +108,78 @@ func (k *kafkaConsumer) connect(ctx context.Context) (err error) {
 			case e.Topic == "":
 				return e.Err
 			default:
-				problem, checked = fmt.Errorf("topic %s: %w", e.Topic, e.Err), time.Now()
+				problem = fmt.Errorf("topic %s: %w", e.Topic, e.Err)
+				fetchFailure = problem
 			}
 		}
 	}
 	return driver.ErrNotLeader
+}
+
+// topicIDs holds the ID with which a client has first seen each topic.
+type topicIDs map[string][16]byte
+
+// checkTopics returns a problem to report, and an error if the client must end.
+func (k *kafkaConsumer) checkTopics(ctx context.Context, client *kgo.Client, ids topicIDs) (problem, err error) {
+	ctx, cancel := context.WithTimeout(ctx, k.c.Settings.Timeout)
+	defer cancel()
+	topics, problem := checkKafkaTopics(ctx, client, slices.Collect(maps.Keys(k.topics)))
+	for _, t := range topics {
+		if t.Topic == nil || t.ErrorCode != 0 {
+			continue
+		} else if id, isKnown := ids[*t.Topic]; isKnown && id != t.TopicID {
+			delete(k.stale, *t.Topic)
+			return nil, errRecreated
+		}
+		ids[*t.Topic] = t.TopicID
+	}
+	if k.stale == nil && len(k.c.Settings.LiveOnly) > 0 {
+		if topics == nil {
+			return nil, problem
+		} else if k.stale, err = listEndOffsets(ctx, client, topics); err != nil {
+			return nil, err
+		}
+	}
+	if errors.Is(problem, context.DeadlineExceeded) && time.Since(k.imported) < topicCheckInterval {
+		return nil, nil // the request was queued behind records on a slow link
+	}
+	return problem, nil
+}
+
+// endOffsets holds an offset for each topic and partition.
+type endOffsets map[string]map[int32]int64
+
+// listEndOffsets returns the offsets that the next records of the topics will get.
+func listEndOffsets(ctx context.Context, client *kgo.Client, topics []kmsg.MetadataResponseTopic) (endOffsets, error) {
+	const latest = -1
+	request, ends := kmsg.NewPtrListOffsetsRequest(), endOffsets{}
+	for _, t := range topics {
+		if t.Topic == nil || len(t.Partitions) == 0 {
+			continue
+		}
+		one := kmsg.ListOffsetsRequestTopic{Topic: *t.Topic}
+		for _, p := range t.Partitions {
+			one.Partitions = append(one.Partitions, kmsg.ListOffsetsRequestTopicPartition{Partition: p.Partition, CurrentLeaderEpoch: -1, Timestamp: latest})
+		}
+		request.Topics, ends[one.Topic] = append(request.Topics, one), map[int32]int64{}
+	}
+	if len(ends) == 0 {
+		return ends, nil
+	}
+	response, err := request.RequestWith(ctx, client)
+	if err != nil {
+		return nil, err
+	}
+	for _, t := range response.Topics {
+		for _, p := range t.Partitions {
+			if err := kerr.ErrorForCode(p.ErrorCode); err != nil {
+				return nil, fmt.Errorf("topic %s: %w", t.Topic, err)
+			} else if ends[t.Topic] != nil {
+				ends[t.Topic][p.Partition] = p.Offset
+			}
+		}
+	}
+	return ends, nil
 }
 
 const (
@@ -143,6 +229,10 @@ func (k *kafkaConsumer) publish(ctx context.Context, all []*kgo.Record) error {
 	wait := 0
 	for _, r := range all {
 		name := strings.ReplaceAll(k.topics[r.Topic], "%{key}", string(r.Key))
+		if r.Offset < k.stale[r.Topic][r.Partition] && k.c.IsLiveOnly([]byte(name)) {
+			k.c.ReportDrop(drop.QueueExpired, []byte(name), driver.LiveOnlyDetail)
+			continue
+		}
 		props := message.VerifyPath(propertiesOf(r), []byte(r.Topic), []byte(name), r.Value)
 		if message.PathSize(props) > 0 { // seal the path for the local topic
 			props = message.AppendHop(props, k.c.Self()+"@"+k.c.Name, []byte(r.Topic), []byte(name), r.Value)

@@ -32,7 +32,15 @@ type kafkaSink struct {
 	client *kgo.Client
 	conns  *progress.Meter
 	round  roundBarrier
+	large  largeRecordWatch
 	once   *kafkaTransactions // nil for at-least-once delivery
+}
+
+// codecs has the values of the compression setting. The default is none, because the lower tiers of
+// Azure Event Hubs accept nothing else.
+var codecs = map[string]kgo.CompressionCodec{
+	"": kgo.NoCompression(), "none": kgo.NoCompression(), "gzip": kgo.GzipCompression(),
+	"snappy": kgo.SnappyCompression(), "lz4": kgo.Lz4Compression(), "zstd": kgo.ZstdCompression(),
 }
 
 func (ko *kafkaOpener) Open(ctx context.Context) (driver.Sink, error) {
@@ -40,6 +48,7 @@ func (ko *kafkaOpener) Open(ctx context.Context) (driver.Sink, error) {
 	k := &kafkaSink{c: c, w: w, opener: ko, conns: new(progress.Meter)}
 	// Kafka enforces the size limit of each topic, so the client must not apply a lower one.
 	own := []kgo.Opt{kgo.ManualFlushing(), kgo.WithHooks(&k.round), kgo.BrokerMaxWriteBytes(1 << 30), kgo.ProducerBatchMaxBytes(1 << 29)}
+	own = append(own, kgo.ProducerBatchCompression(codecs[c.Settings.Compression]), kgo.WithHooks(&k.large))
 	if c.Settings.ExactlyOnce {
 		k.once = &kafkaTransactions{kafkaSink: k, id: w.ClientID()}
 		own = append(own, k.once.options()...)
@@ -82,7 +91,11 @@ func (k *kafkaSink) Send(ctx context.Context, list []*driver.Outgoing) error {
 			bytes += list[n].Size() + recordOverhead
 			n++
 		}
-		if err := k.produce(ctx, list[:n]); err != nil {
+		if bytes > batchBytes { // it is alone
+			if err := k.large.watch(ctx, list[0], func(ctx context.Context) error { return k.produce(ctx, list[:1]) }); err != nil {
+				return err
+			}
+		} else if err := k.produce(ctx, list[:n]); err != nil {
 			tooLarge := errors.Is(err, kerr.MessageTooLarge) || errors.Is(err, kerr.RecordListTooLarge)
 			if n > 1 && (tooLarge || errors.Is(context.Cause(ctx), driver.ErrNoResponse) && bytes > progress.WriteSize) {
 				k.opener.batchLimit = max(bytes/2, minBatchBytes)
@@ -193,12 +206,20 @@ func (k *kafkaSink) encodeRecord(m *driver.Outgoing) (*kgo.Record, error) {
 // alone. A retriable error is an outage even if other Kafka partitions accept records.
 func classifyKafkaError(err error, alone bool) (never, later error) {
 	switch code, ok := errors.AsType[*kerr.Error](err); {
-	case !ok || code.Retriable:
+	case code == kerr.UnsupportedForMessageFormat || code == kerr.UnsupportedCompressionType:
+		return nil, &driver.OutageError{Err: fmt.Errorf("%w; check the connector's compression setting", err)}
+	case !ok || code.Retriable || slices.Contains(accessErrors, code):
 		return nil, &driver.OutageError{Err: err}
 	case alone && isKafkaRejection(err):
 		return err, nil
 	}
 	return nil, err
+}
+
+// accessErrors are about the connector's user, and never about a record. The library keeps some of
+// them for the life of a client.
+var accessErrors = []*kerr.Error{
+	kerr.TopicAuthorizationFailed, kerr.ClusterAuthorizationFailed, kerr.TransactionalIDAuthorizationFailed, kerr.SaslAuthenticationFailed,
 }
 
 // isKafkaRejection reports whether err blames the content of a record batch.

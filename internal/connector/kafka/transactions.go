@@ -96,20 +96,26 @@ func (t *kafkaTransactions) recover(ctx context.Context, options []kgo.Opt) erro
 
 // createProgressTopic creates progressTopic unless it exists. The topic uses small segments to
 // limit how much each new connection must read. Kafka does not compact the segment that it is
-// currently writing, so outdated records remain there.
+// currently writing, so outdated records remain there. If the cluster's policy refuses a setting,
+// the topic gets the default instead.
 func (t *kafkaTransactions) createProgressTopic(ctx context.Context) error {
 	topic := kmsg.NewCreateTopicsRequestTopic()
 	topic.Topic = progressTopic
 	topic.NumPartitions = 1
 	topic.ReplicationFactor = -1
 	topic.Configs = []kmsg.CreateTopicsRequestTopicConfig{{Name: "cleanup.policy", Value: new("compact")}, {Name: "segment.bytes", Value: new("8388608")}}
-	request := kmsg.NewPtrCreateTopicsRequest()
-	request.Topics = append(request.Topics, topic)
-	response, err := request.RequestWith(ctx, t.client)
-	if err != nil || len(response.Topics) == 0 || response.Topics[0].ErrorCode == kerr.TopicAlreadyExists.Code {
-		return err
+	for ; ; topic.Configs = topic.Configs[:len(topic.Configs)-1] {
+		request := kmsg.NewPtrCreateTopicsRequest()
+		request.Topics = append(request.Topics, topic)
+		response, err := request.RequestWith(ctx, t.client)
+		if err != nil || len(response.Topics) == 0 || response.Topics[0].ErrorCode == kerr.TopicAlreadyExists.Code {
+			return err
+		}
+		err = kerr.ErrorForCode(response.Topics[0].ErrorCode)
+		if isRefused := errors.Is(err, kerr.PolicyViolation) || errors.Is(err, kerr.InvalidConfig); !isRefused || len(topic.Configs) == 0 {
+			return err
+		}
 	}
-	return kerr.ErrorForCode(response.Topics[0].ErrorCode)
 }
 
 // commit produces the final record of the transaction and commits it.
