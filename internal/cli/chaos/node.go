@@ -52,6 +52,13 @@ func (n *Node) State() NodeState {
 	return n.state
 }
 
+// PID returns the ID of the node's latest process. The node must have been started.
+func (n *Node) PID() int {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return n.cmd.Process.Pid
+}
+
 // Start starts a node that is down and waits until it accepts clients.
 func (n *Node) Start(ctx context.Context) error {
 	ready, gone, err := n.spawn()
