@@ -264,6 +264,39 @@ func (d Document) listFields() map[string]schemaField {
 	return all
 }
 
+// omitEqualEntries returns both documents without the quotas, connectors and declared queues that
+// are the same in both. There can be thousands, and decoding them is most of the cost of a Diff.
+func omitEqualEntries(a, b Document) (Document, Document) {
+	entryOf := func(key string) string { // "" for any other setting
+		switch parts := splitKey(key); {
+		case len(parts) > 1 && (parts[0] == "quotas" || parts[0] == "connectors"):
+			return parts[0] + "." + parts[1]
+		case strings.HasPrefix(key, declaredPrefix):
+			return declaredPrefix + parts[2]
+		}
+		return ""
+	}
+	differs, hasNewDefaults := map[string]bool{"": true}, false
+	for _, d := range []Document{a, b} {
+		for key := range d {
+			if a[key] != b[key] {
+				differs[entryOf(key)] = true
+				hasNewDefaults = hasNewDefaults || strings.HasPrefix(key, "queues.defaults.")
+			}
+		}
+	}
+	filter := func(d Document) Document {
+		kept := Document{}
+		for key, value := range d {
+			if differs[entryOf(key)] || hasNewDefaults && strings.HasPrefix(key, declaredPrefix) {
+				kept[key] = value
+			}
+		}
+		return kept
+	}
+	return filter(a), filter(b)
+}
+
 // Diff returns the changes from d to next, sorted by key. They include the settings that a declared
 // queue inherits. For an entry that is added or removed, they include only the given settings.
 func (d Document) Diff(next Document) (all []Change) {
@@ -273,6 +306,7 @@ func (d Document) Diff(next Document) (all []Change) {
 		}
 		return maskValue(f)
 	}
+	d, next = omitEqualEntries(d, next)
 	before, after := d.listFields(), next.listFields()
 	for key, f := range before {
 		switch to, stays := after[key]; {

@@ -156,3 +156,21 @@ func TestReferences(t *testing.T) {
 		}
 	})
 }
+
+func TestDiffDecodesOnlyEntriesThatDiffer(t *testing.T) {
+	quotas := Document{"quotas.a": entryValue, "quotas.a.anonymous": "true", "quotas.b": entryValue, "quotas.b.anonymous": "true"}
+	queue := Document{"queues.declared.x.y": entryValue}
+	before := maps.Clone(quotas)
+	maps.Copy(before, queue)
+	for key, want := range map[string][]string{
+		"limits.max_inflight":            {"limits.max_inflight"},
+		"quotas.b.client.message_rate":   {"quotas.b", "quotas.b.anonymous", "quotas.b.client.message_rate"},
+		"queues.defaults.max_deliveries": {"queues.declared.x.y", "queues.defaults.max_deliveries"},
+	} {
+		after := maps.Clone(before)
+		after[key] = "7"
+		if _, kept := omitEqualEntries(before, after); !slices.Equal(slices.Sorted(maps.Keys(kept)), want) {
+			t.Errorf("a change of %s keeps %v", key, kept)
+		}
+	}
+}
