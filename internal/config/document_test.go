@@ -2,11 +2,13 @@ package config
 
 import (
 	"bytes"
+	"io"
 	"maps"
 	"os"
 	"path/filepath"
 	"reflect"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 )
@@ -172,5 +174,22 @@ func TestDiffDecodesOnlyEntriesThatDiffer(t *testing.T) {
 		if _, kept := omitEqualEntries(before, after); !slices.Equal(slices.Sorted(maps.Keys(kept)), want) {
 			t.Errorf("a change of %s keeps %v", key, kept)
 		}
+	}
+}
+
+func BenchmarkWriteYAML(b *testing.B) {
+	for _, quotas := range []int{100, 1000} {
+		d := Document{}
+		for i := range quotas {
+			key := "quotas.q" + strconv.Itoa(i)
+			d[key], d[key+".anonymous"] = entryValue, "true"
+		}
+		b.Run(strconv.Itoa(quotas), func(b *testing.B) {
+			for b.Loop() {
+				if err := d.WriteYAML(io.Discard, nil); err != nil {
+					b.Fatal(err)
+				}
+			}
+		})
 	}
 }

@@ -43,7 +43,14 @@ func (d *decoder) decodeContents(n *yaml.Node) {
 // WriteYAML writes d and the contents of its files in the format that LoadDocument reads. Secrets
 // that are not references are masked; see Unmask.
 func (d Document) WriteYAML(w io.Writer, contents map[string]string) error {
-	p := &yamlPrinter{w: bufio.NewWriter(w), only: d}
+	p := &yamlPrinter{w: bufio.NewWriter(w), only: map[string]bool{}}
+	for key := range d {
+		section := ""
+		for _, part := range splitKey(key) {
+			section = joinKey(section, part)
+			p.only[section] = true
+		}
+	}
 	if p.section(reflect.ValueOf(d.Unresolved()).Elem(), "", 0); len(d) == 0 {
 		p.w.WriteString("{}\n") // an empty file is an error
 	}

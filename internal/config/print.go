@@ -21,14 +21,14 @@ func (c *Config) WriteYAML(w io.Writer, comments bool) error {
 type yamlPrinter struct {
 	w        *bufio.Writer // write errors are sticky and returned by Flush
 	comments bool
-	only     Document // selects the keys, unless it is nil
+	only     map[string]bool // selects the keys and sections, unless it is nil
 }
 
 func (p *yamlPrinter) section(v reflect.Value, path string, depth int) {
 	indent := strings.Repeat("  ", depth)
 	for i, f := range fields(v) {
 		key := joinKey(path, f.key)
-		if p.only != nil && !p.only.includes(key) {
+		if p.only != nil && !p.only[key] {
 			continue
 		}
 		if p.comments && (i > 0 || depth > 0) {
