@@ -44,7 +44,7 @@ func (j *JWT) CheckAudience() error {
 // HasOpenAudience reports whether access.jwt.audience is "any" or a list. A node at feature level 0
 // takes either for the name of one audience, and would refuse every token.
 func (d Document) HasOpenAudience() bool {
-	value := d.Unresolved().Access.JWT.Audience
+	value := d.WithoutQueues().Unresolved().Access.JWT.Audience
 	return value != "" && len(ParseAudience(value)) != 1
 }
 

@@ -1,6 +1,10 @@
 package config
 
-import "math"
+import (
+	"maps"
+	"math"
+	"strings"
+)
 
 // Auto is the value of a number, size or duration that is written as auto. Only a setting with the
 // tag auto accepts it. It is negative, so code that enforces positive limits ignores it.
@@ -25,6 +29,8 @@ func (f schemaField) isAuto() bool { return f.value.CanInt() && f.value.Int() ==
 // FindAuto returns the first key whose value is Auto, or an overflow policy of that name. It
 // returns "" if there is none.
 func (d Document) FindAuto() (first string) {
+	d = maps.Clone(d)
+	maps.DeleteFunc(d, func(_, value string) bool { return !strings.Contains(value, autoText) })
 	for key, f := range d.listFields() {
 		isAuto := f.isAuto() || f.key == "overflow" && f.value.String() == autoText
 		if isAuto && d[key] != "" && (first == "" || key < first) {

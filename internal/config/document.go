@@ -125,6 +125,14 @@ const errNodeSetting = "this setting belongs to each node; change it in the node
 // invalid keys, and does not validate the result.
 func (d Document) Unresolved() *Config { return d.decode(newErrorCollector()) }
 
+// WithoutQueues returns d without its declared queues. There can be thousands, and they have no
+// secret, file or listener.
+func (d Document) WithoutQueues() Document {
+	rest := maps.Clone(d)
+	maps.DeleteFunc(rest, func(key, _ string) bool { return strings.HasPrefix(key, declaredPrefix) })
+	return rest
+}
+
 // With returns the node settings of c together with the cluster settings of d. It resolves the
 // references of d on this machine, and validates the result. The error joins one *Error for each
 // problem, except for those of ListUnresolved.
@@ -272,7 +280,7 @@ func omitEqualEntries(a, b Document) (Document, Document) {
 		case len(parts) > 1 && (parts[0] == "quotas" || parts[0] == "connectors"):
 			return parts[0] + "." + parts[1]
 		case strings.HasPrefix(key, declaredPrefix):
-			return declaredPrefix + parts[2]
+			return declaredPrefix + strings.TrimSuffix(parts[2], DeadLetterSuffix) // it inherits
 		}
 		return ""
 	}

@@ -161,13 +161,14 @@ func TestReferences(t *testing.T) {
 
 func TestDiffDecodesOnlyEntriesThatDiffer(t *testing.T) {
 	quotas := Document{"quotas.a": entryValue, "quotas.a.anonymous": "true", "quotas.b": entryValue, "quotas.b.anonymous": "true"}
-	queue := Document{"queues.declared.x.y": entryValue}
+	queue := Document{"queues.declared.x.y": entryValue, "queues.declared.x.y.dlq": entryValue}
 	before := maps.Clone(quotas)
 	maps.Copy(before, queue)
 	for key, want := range map[string][]string{
 		"limits.max_inflight":            {"limits.max_inflight"},
 		"quotas.b.client.message_rate":   {"quotas.b", "quotas.b.anonymous", "quotas.b.client.message_rate"},
-		"queues.defaults.max_deliveries": {"queues.declared.x.y", "queues.defaults.max_deliveries"},
+		"queues.defaults.max_deliveries": {"queues.declared.x.y", "queues.declared.x.y.dlq", "queues.defaults.max_deliveries"},
+		"queues.declared.x.y.max_depth":  {"queues.declared.x.y", "queues.declared.x.y.dlq", "queues.declared.x.y.max_depth"},
 	} {
 		after := maps.Clone(before)
 		after[key] = "7"

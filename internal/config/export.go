@@ -80,8 +80,8 @@ func encodeContents(contents map[string]string) []byte {
 // Unmask replaces the masked secrets of d with their values in current. It leaves a secret masked
 // if current has none that would be masked in the same way. Config.With rejects those.
 func (d Document) Unmask(current Document) {
-	known := current.listFields()
-	for key, f := range d.listFields() {
+	known := current.WithoutQueues().listFields()
+	for key, f := range d.WithoutQueues().listFields() {
 		old, exists := known[key]
 		if !exists || !f.isMasked() {
 			continue
@@ -107,7 +107,7 @@ var secretName = regexp.MustCompile(`(?i)^[^:=]*(authorization|key|token|secret|
 // reference.
 func (d Document) ListLiteralSecrets(next Document) (keys []string) {
 	isSecretPair := func(item string) bool { return secretName.MatchString(item) && !strings.Contains(item, "${") }
-	for key, f := range next.listFields() {
+	for key, f := range next.WithoutQueues().listFields() {
 		isLiteral := false
 		switch value := f.value.Interface().(type) {
 		case Secret:

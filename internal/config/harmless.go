@@ -11,6 +11,7 @@ import (
 // For an entry that is added or removed, it lists at most the entry itself, and none of its
 // settings.
 func (d Document) ListRisky(next Document) []Change {
+	d, next = omitEqualEntries(d, next)
 	before, after := d.listFields(), next.listFields()
 	var entry string // key of the last entry that is added or removed
 	return slices.DeleteFunc(d.Diff(next), func(c Change) bool {

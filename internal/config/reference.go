@@ -98,7 +98,7 @@ const (
 // ACL rules are not references, because the cluster stores their content.
 func (d Document) References() map[Reference]string {
 	all := map[Reference]string{}
-	c := d.Unresolved()
+	c := d.WithoutQueues().Unresolved()
 	c.walk(func(key string, f schemaField, usual reflect.Value) {
 		add := func(kind ReferenceKind, name string) {
 			if name != "" {

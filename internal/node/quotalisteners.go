@@ -20,7 +20,7 @@ func lacksAllListeners(cfg *config.Config, q config.Quota) bool {
 // checkListenersKeepQuotas returns an error if a node's own configuration has none of the listeners
 // of a cluster's quota, unless it also has a version of that quota that matches its listeners.
 func checkListenersKeepQuotas(own *config.Config, settings config.Document) error {
-	all := settings.Unresolved().Quotas
+	all := settings.WithoutQueues().Unresolved().Quotas
 	for _, name := range slices.Sorted(maps.Keys(all)) {
 		if edited, isOwn := own.Quotas[name]; lacksAllListeners(own, all[name]) && (!isOwn || lacksAllListeners(own, edited)) {
 			return fmt.Errorf("quotas.%s.listeners: listener %s is not configured on this node; to rename it, also put the quota with the new name in this node's file, "+
@@ -33,7 +33,7 @@ func checkListenersKeepQuotas(own *config.Config, settings config.Document) erro
 // checkNewQuotaListeners returns an error if the quotas of next newly name a listener that is
 // neither open nor in the node's own configuration, which need not have been reloaded.
 func (n *Node) checkNewQuotaListeners(current config.Document, next *config.Config) error {
-	previous := current.Unresolved().Quotas
+	previous := current.WithoutQueues().Unresolved().Quotas
 	for _, name := range slices.Sorted(maps.Keys(next.Quotas)) {
 		for _, l := range new(next.Quotas[name]).ListMissingListeners(next.Listeners) {
 			if _, isOpen := n.Config().Listeners[l]; isOpen || slices.Contains(previous[name].Listeners, l) {

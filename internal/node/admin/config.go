@@ -260,7 +260,7 @@ func (a *api) edit(current *configuration.State, c *ConfigChange) (next configur
 	if len(c.Lists) > 0 {
 		next.Settings.Unmask(current.Settings)
 	}
-	names := next.Settings.Unresolved().Access
+	names := next.Settings.WithoutQueues().Unresolved().Access
 	return next, errors.Join(attachFile(next, configuration.UsersKey, names.Users, c.Users), attachFile(next, configuration.RulesKey, names.Rules, c.Rules))
 }
 
