@@ -27,7 +27,8 @@ func TestKafkaCompression(t *testing.T) {
 		var got atomic.Int32
 		fake.ControlKey(kmsg.Produce.Int16(), func(r kmsg.Request) (kmsg.Response, error, bool) {
 			var batch kmsg.RecordBatch
-			_ = batch.ReadFrom(r.(*kmsg.ProduceRequest).Topics[0].Partitions[0].Records) // the simulator reports a malformed batch
+			// The simulator reports a malformed batch.
+			_ = batch.ReadFrom(r.(*kmsg.ProduceRequest).Topics[0].Partitions[0].Records)
 			got.Store(int32(batch.Attributes & 7))
 			return nil, nil, false
 		})

@@ -44,7 +44,8 @@ func (t *kafkaTransactions) options() []kgo.Opt {
 	// Partition records in the same way as a producer without transactions.
 	keyed := kgo.UniformBytesPartitioner(64<<10, true, true, nil)
 	// A transaction must outlast the upload of a large record over a slow link.
-	timeout := min(max(2*t.c.Settings.Timeout, 2*time.Minute), 15*time.Minute) // Kafka's default limit
+	// Kafka allows 15 minutes by default.
+	timeout := min(max(2*t.c.Settings.Timeout, 2*time.Minute), 15*time.Minute)
 	return []kgo.Opt{kgo.TransactionalID(t.id), kgo.TransactionTimeout(timeout), kgo.RecordPartitioner(kafkaPartitioner{keyed})}
 }
 

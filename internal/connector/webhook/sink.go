@@ -226,7 +226,8 @@ func (h *webhookClient) classify(err error, list []*driver.Outgoing) error {
 		return &driver.OutageError{Err: err, Pause: response.retryDelay()}
 	case response.status > http.StatusInternalServerError:
 		return &driver.RequestError{Err: err, Messages: list, IsTransient: true}
-	case h.c.Settings.Format == config.FormatInflux: // its errors name the line, but are otherwise stable
+	// Its errors name the line, but are otherwise stable.
+	case h.c.Settings.Format == config.FormatInflux:
 		return &driver.RequestError{Err: err, Messages: list, Rejects: response.blamesContent(), Answer: err.Error()}
 	}
 	return &driver.RequestError{Err: err, Messages: list, Rejects: response.blamesContent(), Answer: strconv.Itoa(response.status)}
