@@ -23,3 +23,6 @@ func (p *Partition) Reads() bool {
 	defer p.mu.Unlock()
 	return p.mu.read.reading || len(p.mu.read.wanted) > 0
 }
+
+// RaftGroup returns the ID of the partition's Raft group.
+func (p *Partition) RaftGroup() uint64 { return p.group }

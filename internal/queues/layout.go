@@ -79,6 +79,12 @@ func (q *Queue) Place(layout int, m *partition.Message) *Partition {
 	return q.PartitionIn(layout, binary.LittleEndian.Uint64(m.Props[1:]), m.Topic)
 }
 
+// NoteMovedMessages records that the partition has reported a message as moved, and is thus sealed.
+func (p *Partition) NoteMovedMessages() { p.hasMoved.Store(true) }
+
+// HasMovedMessages reports whether NoteMovedMessages was called.
+func (p *Partition) HasMovedMessages() bool { return p.hasMoved.Load() }
+
 // wantedSettings returns the settings that the partition's state machine should have.
 func (p *Partition) wantedSettings() partition.Settings {
 	s, layouts := *p.queue.limits.Load(), p.queue.layouts.Load().list

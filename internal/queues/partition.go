@@ -39,6 +39,7 @@ type Partition struct {
 	hasRefusedLetter atomic.Bool
 
 	recentStatus recentStatus
+	hasMoved     atomic.Bool // see NoteMovedMessages
 	admission    admission
 	share        partitionShare
 	lostBirths   lostBirths
@@ -128,9 +129,6 @@ func (p *Partition) setLog(log replicas.ReplicatedLog) {
 
 // Queue returns the queue that the partition belongs to.
 func (p *Partition) Queue() *Queue { return p.queue }
-
-// RaftGroup returns the ID of the partition's Raft group.
-func (p *Partition) RaftGroup() uint64 { return p.group }
 
 // Wake schedules a call to Pump, unless one is already scheduled.
 func (p *Partition) Wake() {

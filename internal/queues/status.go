@@ -15,7 +15,6 @@ import (
 type PartitionStatus struct {
 	Partition    int
 	Leads        bool
-	IsSealed     bool   // see partition.Settings.Sealed
 	Start, End   uint64 // offset of the oldest stored message, and the next offset to assign
 	Messages     uint64 // number of stored messages; less than End-Start if there are gaps
 	Depth        uint64 // message count that max_depth limits
@@ -24,6 +23,9 @@ type PartitionStatus struct {
 	Dropped      uint64
 	Oldest       int64 // node time of the oldest stored message; 0 if the partition is empty
 	Groups       []GroupStatus
+
+	// Keys is set only by the leader of a sealed partition; see Dispatcher.DescribeKeys.
+	Keys *partition.OlderKeys `json:",omitempty"`
 
 	// Unmatched counts the messages that no consumer group matches.
 	Unmatched, UnmatchedBytes uint64
@@ -127,7 +129,9 @@ func (p *Partition) LocalStatus() PartitionStatus {
 		PendingBytes: m.PendingBytes(), Dropped: m.Dropped() + p.mu.droppedLetters,
 	}
 	s.Start, s.End = m.Offsets()
-	s.IsSealed = m.Settings().Sealed != 0
+	if m.Settings().Sealed != 0 && s.Leads {
+		s.Keys = p.mu.dispatcher.DescribeKeys()
+	}
 	s.Unmatched, s.UnmatchedBytes = m.Unmatched()
 	stored := func(offset uint64) int64 {
 		at, _ := m.Locate(offset)
@@ -200,4 +204,12 @@ func (p *Partition) ConfirmLeadership() error {
 		return l.ConfirmLeader(0)
 	}
 	return nil
+}
+
+// FindOffset returns the offset from which the local replica's messages were stored at or after a
+// node time.
+func (p *Partition) FindOffset(since int64) uint64 {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.mu.machine.Resolve(partition.StartPosition{Kind: partition.AtTime, Value: uint64(since)})
 }

@@ -1,9 +1,15 @@
 package sim
 
 import (
+	"cmp"
+	"context"
 	"fmt"
+	"slices"
 	"testing"
 	"time"
+
+	"github.com/millrace-mq/millrace/internal/transport/client"
+	"github.com/millrace-mq/millrace/mqtt"
 )
 
 // newSpreadPlan returns a plan whose group is busy after about a second. Its publishers use every
@@ -82,4 +88,79 @@ func TestNewLayoutSurvivesAFailure(t *testing.T) {
 		p.Faults = []Fault{{Kind: kill, At: changeAt + after*time.Millisecond, For: time.Second, From: i}}
 		checkPlan(t, p)
 	}
+}
+
+// joinGroup connects a persistent member of spreadGroup.
+func (w *World) joinGroup(t *testing.T, name string, o client.Options) *client.Client {
+	p := PlannedClient{Name: name, Persistent: true}
+	c, _ := w.dial(&p, w.runCtx, p.session(o))
+	context.AfterFunc(w.runCtx, func() { _ = c.Close() })
+	if err := c.SubscribeTo(w.runCtx, 1, spreadGroup); err != nil {
+		t.Error(err)
+	}
+	return c
+}
+
+// publishNumbers starts publishers that each send the numbers below count to a topic of their own.
+// They alternate between QoS 1 and 2, and wait for no acknowledgement.
+func (w *World) publishNumbers(t *testing.T, publishers, count int, pause time.Duration) {
+	for i := range publishers {
+		c := w.join(PlannedClient{Name: fmt.Sprint("publisher", i), Node: i % 3, Persistent: i%2 == 0}, nil)
+		go func() {
+			for n := range count {
+				m := &mqtt.Publish{Topic: fmt.Append(nil, "t/", i), QoS: byte(1 + n%2), Payload: fmt.Append(nil, n)}
+				if _, err := c.Start(w.runCtx, m); err != nil {
+					t.Error(err)
+					return
+				}
+				wait(w.runCtx, pause)
+			}
+		}()
+	}
+}
+
+func newScriptedSpreadPlan(t *testing.T, script func(*World)) *Plan {
+	p := newSpreadPlan(3)
+	p.Clients, p.History, p.Length, p.script = nil, false, 10*time.Second, script
+	p.plant = func(w *World) {
+		if len(w.nodes[0].node.Replicas().Table().FindQueue(spreadGroup).Layouts) == 0 {
+			t.Error("the backlog has not spread")
+		}
+	}
+	return p
+}
+
+func TestHungMemberDelaysOnlyItsKeysAfterASpread(t *testing.T) {
+	if delegate(t) {
+		return
+	}
+	checkPlan(t, newScriptedSpreadPlan(t, func(w *World) {
+		w.joinGroup(t, "hung", client.Options{ManualAck: true})
+		healthy := w.joinGroup(t, "healthy", client.Options{})
+		w.publishNumbers(t, 12, 250, 20*time.Millisecond)
+		w.collect(t, healthy, "")
+		if len(w.collect(t, healthy, "")) == 0 {
+			t.Error("the healthy member has received nothing for two seconds")
+		}
+	}))
+}
+
+func TestMixedQoSStaysInOrderThroughASpread(t *testing.T) {
+	if delegate(t) {
+		return
+	}
+	const publishers, count = 12, 150
+	p := newScriptedSpreadPlan(t, func(w *World) {
+		member := w.joinGroup(t, "member", client.Options{})
+		w.publishNumbers(t, publishers, count, time.Millisecond)
+		got := w.collect(t, member, "")
+		for i := range publishers {
+			numbers := got[fmt.Sprint(i)]
+			isInOrder := slices.IsSortedFunc(numbers, func(a, b string) int { return cmp.Or(len(a)-len(b), cmp.Compare(a, b)) })
+			if len(numbers) != count || !isInOrder {
+				t.Errorf("from publisher %d: %v", i, numbers)
+			}
+		}
+	})
+	checkPlan(t, p)
 }

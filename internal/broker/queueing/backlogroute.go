@@ -21,7 +21,7 @@ import (
 type backlogRoute struct {
 	batches    []*publishBatch // that are not finished, oldest first
 	held       []heldMessage   // wait for the batches of older layouts, oldest first
-	isRunning  bool            // advance is on the stack
+	isRunning  bool            // storeWaiting is on the stack
 	isRetrying bool            // a timer will call advance
 }
 
@@ -48,12 +48,20 @@ func (r *backlogRoute) hasBatchBefore(layout int) bool {
 	return layout > 0 && slices.ContainsFunc(r.batches, func(b *publishBatch) bool { return b.layout < layout })
 }
 
-// chooseLayout returns the layout to which a new message goes first.
-func (w *worker) chooseLayout(q *queues.Queue, to broker.AckTarget) int {
-	if to.IsRetried() {
-		return q.OldestRecentLayout(w.Turn().Now())
+// yieldsToOtherRoute reports whether a message of route r for a layout must wait, because its
+// publisher may have an earlier one on the other route. Only ordered messages can.
+func (v *publishWindow) yieldsToOtherRoute(r *backlogRoute, layout int) bool {
+	return r == &v.orderedRoute && (len(v.route.held) > 0 || v.route.hasBatchBefore(layout))
+}
+
+// chooseLayout returns the layout to which a new message goes first. It skips a recent layout only
+// when that is sealed, because an ordered message that follows could be stored there.
+func (w *worker) chooseLayout(q *queues.Queue, m *partition.Message, to broker.AckTarget) int {
+	layout := q.OldestRecentLayout(w.Turn().Now())
+	for !to.IsRetried() && layout < q.NewestLayout() && q.Place(layout, m).HasMovedMessages() {
+		layout++
 	}
-	return q.NewestLayout()
+	return layout
 }
 
 // storeInBacklog is store for a backlog.
@@ -63,10 +71,10 @@ func (w *worker) storeInBacklog(q *queues.Queue, m *partition.Message, to broker
 		w.Acknowledge(to, broker.PublishResult{})
 		return
 	}
-	layout := w.chooseLayout(q, to)
+	layout := w.chooseLayout(q, m, to)
 	if layout > 0 && !w.Outside() {
 		v := w.windowOf(q)
-		if r := v.routeFor(to.IsRetried()); len(r.held) > 0 || r.hasBatchBefore(layout) {
+		if r := v.routeFor(to.IsRetried()); len(r.held) > 0 || r.hasBatchBefore(layout) || v.yieldsToOtherRoute(r, layout) {
 			r.held = append(r.held, heldMessage{m.Clone(), to, hasOtherReceiver, v.Take(w.Worker, m.Size())})
 			w.windows.listIfFull(v)
 			return
@@ -97,6 +105,7 @@ func (b *publishBatch) hasMoved() bool {
 func (b *publishBatch) complete(w *worker) {
 	q := b.p.Queue()
 	if b.hasMoved() {
+		b.p.NoteMovedMessages()
 		if b.movedAt = time.Now(); b.route == nil { // it was proposed outside the event loops
 			b.route = w.windowOf(q).routeFor(b.ordered)
 			b.route.batches = append(b.route.batches, b)
@@ -118,8 +127,19 @@ func (b *publishBatch) leaveRoute() {
 	}
 }
 
-// advance stores the moved messages that no earlier batch precedes, and then the held ones.
+// advance stores the messages that need no longer wait, also those that have yielded to r.
 func (r *backlogRoute) advance(w *worker, q *queues.Queue) {
+	if q.NewestLayout() == 0 && (len(r.batches) == 0 || r.batches[0].movedAt.IsZero()) {
+		return
+	}
+	v := w.windowOf(q)
+	if r.storeWaiting(w, q, v); r != &v.orderedRoute {
+		v.orderedRoute.storeWaiting(w, q, v)
+	}
+}
+
+// storeWaiting stores the moved messages that no earlier batch precedes, and then the held ones.
+func (r *backlogRoute) storeWaiting(w *worker, q *queues.Queue, v *publishWindow) {
 	if r.isRunning {
 		return
 	}
@@ -127,6 +147,8 @@ func (r *backlogRoute) advance(w *worker, q *queues.Queue) {
 	defer func() { r.isRunning = false }()
 	for len(r.batches) > 0 && !r.batches[0].movedAt.IsZero() {
 		switch b := r.batches[0]; {
+		case v.yieldsToOtherRoute(r, b.layout+1):
+			return
 		case b.layout < q.NewestLayout():
 			b.storeMoved(w)
 			b.finish(w)
@@ -140,12 +162,12 @@ func (r *backlogRoute) advance(w *worker, q *queues.Queue) {
 	}
 	for len(r.held) > 0 {
 		h := r.held[0]
-		layout := w.chooseLayout(q, h.to)
-		if r.hasBatchBefore(layout) {
+		layout := w.chooseLayout(q, &h.m, h.to)
+		if r.hasBatchBefore(layout) || v.yieldsToOtherRoute(r, layout) {
 			return
 		}
 		r.held[0], r.held = heldMessage{}, r.held[1:]
-		w.windowOf(q).Cancel(w.Worker, h.room)
+		v.Cancel(w.Worker, h.room)
 		w.storeInLayout(q, layout, &h.m, h.to, h.hasOtherReceiver)
 	}
 }

@@ -35,6 +35,9 @@ func (a *alarms) checkWithheld(p *Sources) {
 
 // findMostWithheld returns the group of q with the most withheld messages, and their number.
 func findMostWithheld(q *queues.Queue) (group string, messages uint64) {
+	if q.IsBacklog() {
+		return "", countWithheldInBacklog(q)
+	}
 	counts := map[string]uint64{}
 	for _, p := range q.Partitions() {
 		if !p.Leads() {
@@ -52,4 +55,22 @@ func findMostWithheld(q *queues.Queue) (group string, messages uint64) {
 		}
 	}
 	return group, messages
+}
+
+// countWithheldInBacklog returns 0 unless this node leads the first partition that has messages, so
+// that one node reports for all of them.
+func countWithheldInBacklog(q *queues.Queue) (messages uint64) {
+	for _, p := range q.Partitions() {
+		for _, g := range p.RecentStatus().Groups {
+			switch {
+			case messages > 0:
+				messages += g.Unsettled
+			case g.Unsettled > 0 && (!p.Leads() || g.Withheld == 0):
+				return 0
+			default:
+				messages = g.Withheld
+			}
+		}
+	}
+	return messages
 }

@@ -171,6 +171,7 @@ type Dispatcher struct {
 	trimmed        int64                    // when a proposal last triggered MaxAge retention
 	held           bool                     // deliveries are suspended; see Hold
 	isPostponed    bool                     // see Postpone
+	olderKeys      *OlderKeys               // see HoldKeys
 	sweep          expirySweep
 	hasLetterRoom  func() bool // see LimitDeadLetters; may be nil
 }
@@ -197,7 +198,8 @@ func (d *Dispatcher) LimitDeadLetters(hasRoom func() bool) { d.hasLetterRoom = h
 func (d *Dispatcher) Hold(on bool) { d.held = on }
 
 // Postpone is like Hold, for the time in which another partition has older messages. The two are
-// independent.
+// independent. Late members are exempt while no other is connected, because nothing takes the older
+// messages then.
 func (d *Dispatcher) Postpone(on bool) { d.isPostponed = on }
 
 // Held reports whether deliveries are suspended by Hold.
@@ -383,7 +385,7 @@ func (d *Dispatcher) sync() {
 			d.toggleKeyOrdering(c)
 		}
 		if c.keys != nil {
-			c.keys.isPipelined = d.m.settings.Dispatch == KeyPipelined
+			c.keys.isPipelined, c.keys.older = d.m.settings.Dispatch == KeyPipelined, d.olderKeys
 		}
 		if c.joinedFilter != string(g.filter) {
 			c.joinedFilter = string(g.filter)
@@ -512,7 +514,8 @@ type GroupStatus struct {
 	Unwanted int
 	// Withheld counts the messages that are too old for all connected members; see SetSince.
 	Withheld uint64
-	// Undispatched counts the messages that a member may receive, and that are not in flight yet.
+	// Undispatched counts the messages that are not in flight yet, except those that are parked or
+	// unwanted.
 	Undispatched uint64
 }
 
@@ -533,8 +536,7 @@ func (d *Dispatcher) Status(group string) (s GroupStatus, ok bool) {
 	if c.keys != nil {
 		s.Parked = c.keys.parked.used
 	}
-	waiting := d.countUnexamined(c) + uint64(s.Waiting+s.Ready+s.Parked+len(c.denied.deferred))
-	s.Undispatched = min(c.unsettled(d.m.end), waiting-min(waiting, s.Withheld))
+	s.Undispatched = min(c.unsettled(d.m.end), d.countUnexamined(c)+uint64(s.Waiting+s.Ready+len(c.denied.deferred)))
 	return s, true
 }
 

@@ -36,7 +36,8 @@ func (d *Dispatcher) serve(c *groupDispatchState, now int64, budget *int) error 
 	if err := d.sendDeadLetters(c); err != nil {
 		return err
 	}
-	for again := !d.m.settings.Paused && !d.held && !d.isPostponed; again; again = c.denied.hasMovedKey && *budget > 0 {
+	isPostponed := d.isPostponed && !d.hasOnlyLateMembers(c)
+	for again := !d.m.settings.Paused && !d.held && !isPostponed; again; again = c.denied.hasMovedKey && *budget > 0 {
 		c.denied.hasMovedKey = false
 		if err := d.deliver(c, now, budget); err != nil {
 			return err

@@ -26,6 +26,7 @@ type keyOrderedDispatch struct {
 	// isPipelined is set under KeyPipelined. A key with messages in flight can then be runnable
 	// too.
 	isPipelined bool
+	older       *OlderKeys // see Dispatcher.HoldKeys
 }
 
 type keyPhase uint8
@@ -159,8 +160,12 @@ func (k *keyOrderedDispatch) unpark(n uint32) {
 	}
 }
 
-// mayLease reports whether the messages that a key has in flight allow another one.
+// mayLease reports whether the messages that a key has in flight, here or in an older partition,
+// allow another one.
 func (k *keyOrderedDispatch) mayLease(s *keyState) bool {
+	if k.older != nil && k.older.isBusy(s.key) {
+		return false
+	}
 	return s.leased == 0 || k.isPipelined && s.holder == k.ownerOf(s) && !s.isFull
 }
 

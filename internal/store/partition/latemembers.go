@@ -61,6 +61,11 @@ func (d *Dispatcher) firstOffsetOfAny(members []*GroupMember) uint64 {
 	return from
 }
 
+// hasOnlyLateMembers reports whether a group has a late member, and no other one is connected.
+func (d *Dispatcher) hasOnlyLateMembers(c *groupDispatchState) bool {
+	return c.hasLateMembers && !slices.ContainsFunc(c.members, func(m *GroupMember) bool { return m.since == 0 && !m.suspended })
+}
+
 // peekDeliverable is like peekNext, for the members that have capacity. Key-ordered dispatch passes
 // over no message that a connected member may receive, because later ones would overtake it.
 func (d *Dispatcher) peekDeliverable(c *groupDispatchState) (it pendingDelivery, fresh, ok bool) {
