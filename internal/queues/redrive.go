@@ -14,6 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/platform/clock"
 	"github.com/millrace-mq/millrace/internal/protocol/drop"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/internal/store/feature"
 	"github.com/millrace-mq/millrace/internal/store/partition"
 	"github.com/millrace-mq/millrace/mqtt"
 )
@@ -238,7 +239,7 @@ func (p *Partition) redriveBatch(ctx context.Context, to *Queue, room redriveRoo
 			b = &pendingRedrive{ended: make(chan replog.Outcome, 1)}
 			t.p.Begin(&b.batch, nil, p.set.clock.Now())
 			if group != "" {
-				b.batch.SetGroup(group)
+				b.batch.SetGroup(t.p.addressRedrive(group))
 			}
 			if room == spareRoom {
 				b.batch.UseSpareRoom()
@@ -288,6 +289,19 @@ func (p *Partition) redriveBatch(ctx context.Context, to *Queue, room redriveRoo
 	r.Moved += moved
 	r.Dropped += len(done) - moved
 	return full, err
+}
+
+// addressRedrive returns the argument of Batch.SetGroup for a group's redriven messages. A log
+// still has their originals, so the copies are not for the group after a seek.
+func (p *Partition) addressRedrive(group string) string {
+	if p.queue.limits.Load().Retention == partition.RetainLog && p.set.o.Replicas.Allows(feature.Keep) {
+		for _, g := range p.Status().Groups {
+			if g.Name == group {
+				return partition.AddressUntilSeek(group, g.ID)
+			}
+		}
+	}
+	return group
 }
 
 // pendingRedrive is a batch of dead letters proposed to one partition of the source queue.

@@ -379,3 +379,38 @@ func TestRedriveOfLargeMessages(t *testing.T) {
 		t.Errorf("got %+v", done)
 	}
 }
+
+func TestSeekInALogSkipsRedrivenCopies(t *testing.T) {
+	r := newRig(t, func(o *queues.Options) { o.Defaults.Retention = "log" })
+	q := r.use("orders")
+	r.consume(q, partition.GroupSpec{Name: "a"}, 100)
+	// process settles n deliveries, and returns their payloads.
+	process := func(n int, how queues.Settlement) (payloads []string) {
+		t.Helper()
+		r.until(fmt.Sprint(n, " deliveries"), func() bool { return len(r.mu.got) >= n })
+		r.mu.Lock()
+		all := r.mu.got
+		r.mu.got = nil
+		r.mu.Unlock()
+		for _, g := range all {
+			payloads = append(payloads, g.payload)
+			r.settle(g, how)
+		}
+		r.unsettled(q, "a", 0)
+		return payloads
+	}
+	r.store(q, "k", "first")
+	process(1, queues.Rejected)
+	r.redrive("orders.dlq", 100)
+	process(1, queues.Done)
+	r.store(q, "k", "second")
+	process(1, queues.Done)
+	errs := make(chan error, 1)
+	q.Seek("a", partition.StartPosition{Kind: partition.Earliest}, func(err error) { errs <- err })
+	if err := wait(t, "the seek", errs); err != nil {
+		t.Fatal(err)
+	}
+	if got := process(2, queues.Done); fmt.Sprint(got) != "[first second]" {
+		t.Errorf("the replay has %v", got)
+	}
+}

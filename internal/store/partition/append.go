@@ -1,5 +1,9 @@
 package partition
 
+import (
+	"bytes"
+)
+
 // appendBatch stores the messages of a batch.
 func (m *Machine) appendBatch(index uint64, command uint32, data []byte) CommandResult {
 	info, ok := parseBatch(data)
@@ -11,7 +15,8 @@ func (m *Machine) appendBatch(index uint64, command uint32, data []byte) Command
 		return m.relocate(index, command, &info, data[info.begin:])
 	}
 	if info.group != nil {
-		if to := m.names[string(info.group)]; to == nil || to.stream {
+		name, _, _ := bytes.Cut(info.group, []byte{0})
+		if to := m.names[string(name)]; to == nil || to.stream || !to.hasAddress(info.group) {
 			return CommandResult{Err: ErrNoGroup}
 		}
 	}
@@ -308,7 +313,7 @@ func (m *Machine) applyFilters(r *offsetRun, b []byte, info *decodedBatchHeader)
 	defer m.markSettled(r.first, r.end())
 	if info.group != nil {
 		for _, g := range m.groups {
-			if !g.stream && g.name != string(info.group) {
+			if !g.stream && !g.hasAddress(info.group) {
 				g.done[causeSettled] += g.set(offsetRange{r.first, r.end()}, &m.pool)
 			}
 		}

@@ -1,6 +1,11 @@
 package partition
 
-import "github.com/millrace-mq/millrace/topic"
+import (
+	"bytes"
+	"encoding/binary"
+
+	"github.com/millrace-mq/millrace/topic"
+)
 
 // consumerGroup is the replicated state of a consumer group or of a stream's cursor.
 type consumerGroup struct {
@@ -85,7 +90,20 @@ func (g *consumerGroup) accepts(m *Message) bool {
 
 // isAddressed reports whether m is for all groups or for g.
 func (g *consumerGroup) isAddressed(m *Message) bool {
-	return len(m.Group) == 0 || string(m.Group) == g.name
+	return len(m.Group) == 0 || g.hasAddress(m.Group)
+}
+
+// AddressUntilSeek returns an argument for Batch.SetGroup that names a group only until its next
+// seek. id is its GroupInfo.ID. The result needs feature.Keep.
+func AddressUntilSeek(name string, id uint64) string {
+	return string(binary.AppendUvarint(append([]byte(name), 0), id)) // no name contains a zero byte
+}
+
+// hasAddress reports whether an argument of Batch.SetGroup names g.
+func (g *consumerGroup) hasAddress(address []byte) bool {
+	name, encodedID, hasID := bytes.Cut(address, []byte{0})
+	id, _ := binary.Uvarint(encodedID)
+	return string(name) == g.name && (!hasID || id == g.id)
 }
 
 // isDisplaced reports whether the unsettled message at offset may have been kept for g under an
