@@ -56,8 +56,17 @@ func VerifyBackup(r io.Reader, progress func(done, total int64)) (*BackupInfo, e
 // Restoring the backup of a cluster node creates the first node of a new cluster. Pass backups of
 // other nodes as the final arguments to supply any data that is missing from r. Restore returns
 // [ErrIncomplete] if some data is in none of the backups.
+//
+// The restored node continues the original: its inbound connectors take over their sessions and
+// consumer groups. Stop the original first, or use [RestoreDrill].
 func Restore(r io.Reader, dir string, progress func(done, total int64), others ...io.Reader) (*BackupInfo, error) {
-	info, err := storage.Restore(r, dir, progress, others...)
+	info, err := storage.Restore(r, dir, false, progress, others...)
+	return (*BackupInfo)(info), err
+}
+
+// RestoreDrill is like [Restore], for a copy that runs next to the original. It runs no connectors.
+func RestoreDrill(r io.Reader, dir string, progress func(done, total int64), others ...io.Reader) (*BackupInfo, error) {
+	info, err := storage.Restore(r, dir, true, progress, others...)
 	return (*BackupInfo)(info), err
 }
 

@@ -131,7 +131,7 @@ func commitFile(f *os.File, name string, err error) error {
 
 func restoreCommand() *cobra.Command {
 	var s configFlags
-	var verify bool
+	var verify, isDrill bool
 	c := &cobra.Command{
 		Use:   "restore FILE...",
 		Short: "Restore a backup to a data directory",
@@ -143,9 +143,13 @@ truncated backup leaves no data behind.
 
 A backup of a cluster node is restored as the first node of a new cluster. Other nodes then
 join it with empty data directories. To restore partial backups, pass the backups of several
-nodes of the same cluster. Data missing from the first backup is taken from the others.`,
+nodes of the same cluster. Data missing from the first backup is taken from the others.
+
+The restored node continues the original: its inbound connectors take over their sessions
+and consumer groups. For a copy that runs next to the original, pass --drill.`,
 		Example: `  millrace restore millrace.backup --data millrace-data
   millrace restore millrace.backup --verify
+  millrace restore millrace.backup --drill --data spare
   millrace restore n1.backup n2.backup n3.backup --data millrace-data
   ssh vault cat millrace.backup | millrace restore - -c /etc/millrace/millrace.yaml`,
 		Args: argRange(1, 100),
@@ -177,7 +181,11 @@ nodes of the same cluster. Data missing from the first backup is taken from the 
 				return nil
 			}
 			p := newProgressLine(c.ErrOrStderr(), "restore")
-			info, err := millrace.Restore(backups[0], conf.Node.DataDir, p.showBytes, backups[1:]...)
+			restore := millrace.Restore
+			if isDrill {
+				restore = millrace.RestoreDrill
+			}
+			info, err := restore(backups[0], conf.Node.DataDir, p.showBytes, backups[1:]...)
 			if errors.Is(err, millrace.ErrIncomplete) {
 				err = fmt.Errorf("%w; also pass the backups of the other nodes", err)
 			}
@@ -192,6 +200,7 @@ nodes of the same cluster. Data missing from the first backup is taken from the 
 		},
 	}
 	s.addLocationFlags(c.Flags())
+	c.Flags().BoolVar(&isDrill, "drill", false, "restore a copy that runs no connectors, and so takes over nothing from the original")
 	c.Flags().BoolVar(&verify, "verify", false, "verify the backup without restoring it")
 	return c
 }

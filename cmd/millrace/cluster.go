@@ -34,7 +34,7 @@ discovery, and docs/high-availability/failover.md for failover.`,
 	}
 	c.AddCommand(
 		clusterInitCommand(), clusterStatusCommand(), clusterCheckCommand(), clusterRebalanceCommand(), clusterTransferCommand(),
-		clusterDrainCommand(), clusterUndrainCommand(), clusterReplaceCommand(), clusterRemoveCommand(), clusterRepairCommand(), clusterRecoverCommand(),
+		clusterDrainCommand(), clusterUndrainCommand(), clusterReplaceCommand(), clusterRemoveCommand(), clusterRepairCommand(), clusterRecoverCommand(), clusterPromoteCommand(),
 	)
 	return c
 }
@@ -104,6 +104,7 @@ func printClusterStatus(out io.Writer, s *admin.Cluster) error {
 		return err
 	}
 	fmt.Fprintf(out, "\nReplication factor: %d\n", s.ReplicationFactor)
+	printStandbys(out, s.Standbys)
 	if s.WithoutQuorum > 0 {
 		fmt.Fprintf(out, "Raft groups without a quorum: %d\n", s.WithoutQuorum)
 	}

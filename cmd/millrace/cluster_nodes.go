@@ -260,12 +260,16 @@ func clusterRemoveCommand() *cobra.Command {
 		Use:   "remove NODE",
 		Short: "Decommission a node and remove it from the cluster",
 		Long: `Move a node's replicas to other nodes, then remove it from the cluster. The node can be up
-or down. Point --admin at a node that stays in the cluster.
+or down. Point --admin at a node that stays in the cluster. NODE can also be the name of a
+standby; to remove a node with the same name, give its number.
 
 To move the replicas to a new node instead, use "millrace cluster replace".`,
 		Example: "  millrace cluster remove n3",
 		Args:    argRange(1, 1),
 	}, func(args []string) error {
+		if err := q.removeStandby(args[0]); !errors.Is(err, errNoNode) {
+			return err
+		}
 		n, err := q.findNode(args[0])
 		if err == nil {
 			err = q.removeNode(n, "")

@@ -209,6 +209,10 @@ func (a *adminCommand) printStatus(o *admin.Overview) error {
 	if err := newTextTable(a.out, "NODE", "STATE", "ZONE", "CLIENTS", "IN/S", "OUT/S", "MEMORY", "FREE DISK", "VERSION").write(rows); err != nil {
 		return err
 	}
+	if len(o.Standbys) > 0 {
+		fmt.Fprintln(a.out)
+		printStandbys(a.out, o.Standbys)
+	}
 	if len(o.Alarms) == 0 {
 		_, err := fmt.Fprintln(a.out, "\nno alarms")
 		return err

@@ -93,6 +93,9 @@ func serve(ctx context.Context, load func() (*config.Config, error), errs io.Wri
 	ended := make(chan struct{})
 	defer close(ended)
 	signals = debounceSignals(signals, ended)
+	if conf.Cluster.Standby {
+		return runStandby(ctx, conf, logs.Logger(), signals)
+	}
 	for {
 		err = runNode(ctx, conf, load, logs, signals)
 		if !errors.Is(err, errRestart) {

@@ -333,10 +333,13 @@ func (a *Admin) check(ps *errorCollector) {
 func (c *Cluster) check(ps *errorCollector) {
 	t := &c.TLS
 	if c.Address == "" {
-		if len(c.Join) > 0 || c.Advertise != "" || *t != (ClusterTLS{}) || c.Token != "" || c.ReplicationFactor != 0 {
+		if len(c.Join) > 0 || c.Standby || c.Advertise != "" || *t != (ClusterTLS{}) || c.Token != "" || c.ReplicationFactor != 0 {
 			ps.add("cluster.address", "missing value; clustering requires an address that other nodes can connect to")
 		}
 		return
+	}
+	if c.Standby && len(c.Join) == 0 {
+		ps.add("cluster.join", "missing value; a standby needs the address of at least one node of the cluster that it follows")
 	}
 	if n := c.ReplicationFactor; n == 1 || n > 0 && n%2 == 0 {
 		ps.add("cluster.replication_factor", fmt.Sprintf("%d is not supported; use 3, 5 or 7, which tolerate one, two or three node failures", n))

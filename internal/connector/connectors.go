@@ -364,6 +364,10 @@ func (c *connector) clientID(p *queues.Partition) string {
 			id = fmt.Sprintf("%s-q%d", id, q.ID)
 		}
 	}
+	// A restore reuses offsets too, so the state of the previous cluster must not apply.
+	if c.Settings.ExactlyOnce && c.Lineage.ContinuedAt != 0 && c.Kind.DefaultClientID == nil {
+		id += "-" + c.Generation()[:6]
+	}
 	// The ID for a queue other than the connector's own normally ends with the queue name. The name
 	// is omitted if the connector has a configured client ID and does nothing but forward this one
 	// queue. With exactly_once the name is never omitted, because a remote session under the longer

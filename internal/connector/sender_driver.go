@@ -22,7 +22,7 @@ func (ps *partitionSender) Report(results []driver.SendResult, onSettled func())
 }
 
 func (ps *partitionSender) MessageID(m *driver.Outgoing) string {
-	id := fmt.Sprintf("%s-%d-%d-%d", ps.c.Self(), ps.p.Queue().ID, ps.p.Number, m.Offset)
+	id := fmt.Sprintf("%s-%d-%d-%d", ps.c.Generation(), ps.p.Queue().ID, ps.p.Number, m.Offset)
 	if ps.c.DefersSyncs { // a message that was lost may have had the same offset
 		return fmt.Sprintf("%s-%d", id, m.Time)
 	}

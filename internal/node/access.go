@@ -79,18 +79,19 @@ func (n *Node) retireUnusedFiles(own *configuration.Own) error {
 func (n *Node) accessFilesForBackup() ([]storage.BackupTextFile, error) {
 	n.reload.Lock()
 	defer n.reload.Unlock()
-	var all []storage.BackupTextFile
-	add := func(name string, f configuration.AccessFile) {
-		if f.Name != "" {
-			all = append(all, storage.BackupTextFile{Name: name + formatOf(f.Name), Text: f.Text})
-		}
-	}
-	add(datadir.Users, n.applied.users)
+	all := appendAccessFile(nil, datadir.Users, n.applied.users)
 	if !n.access.HasUsers() && (n.access.HasLoginMethods() || n.config.Access.Anonymous == "false" && !n.access.hasExternal) {
-		add(datadir.Users, configuration.AccessFile{Name: datadir.Users, Text: configuration.EmptyUsersFile})
+		all = appendAccessFile(all, datadir.Users, configuration.AccessFile{Name: datadir.Users, Text: configuration.EmptyUsersFile})
 	}
-	add(datadir.Rules, n.applied.rules)
-	return all, nil
+	return appendAccessFile(all, datadir.Rules, n.applied.rules), nil
+}
+
+// appendAccessFile adds a file to those of a backup, unless it is the zero value.
+func appendAccessFile(all []storage.BackupTextFile, name string, f configuration.AccessFile) []storage.BackupTextFile {
+	if f.Name == "" {
+		return all
+	}
+	return append(all, storage.BackupTextFile{Name: name + formatOf(f.Name), Text: f.Text})
 }
 
 // formatOf returns the format of a file as a normalized extension: ".yaml", ".json" or "". It must

@@ -3,6 +3,7 @@ package node
 import (
 	"context"
 	"errors"
+	"log/slog"
 	"net"
 	"time"
 
@@ -19,7 +20,7 @@ import (
 // listener reports startup progress and does not serve the API.
 func (n *Node) openAdmin(cfg *config.Config, listen func(network, address string) (net.Listener, error)) (err error) {
 	if cfg.Admin.Address != "" {
-		o := n.adminOptions(cfg)
+		o := adminOptions(cfg, n.CheckReady, n.log)
 		o.Listen = listen
 		n.admin, err = admin.Start(o)
 	}
@@ -27,9 +28,9 @@ func (n *Node) openAdmin(cfg *config.Config, listen func(network, address string
 	return err
 }
 
-func (n *Node) adminOptions(cfg *config.Config) admin.Options {
+func adminOptions(cfg *config.Config, checkReady func() error, log *slog.Logger) admin.Options {
 	a := &cfg.Admin
-	o := admin.Options{Address: a.Address, Token: string(a.Token), OperatorToken: string(a.OperatorToken), ViewerToken: string(a.ViewerToken), Pprof: a.Pprof, PublicMetrics: a.PublicMetrics, MetricsToken: string(a.MetricsToken), Ready: n.CheckReady, Log: n.log}
+	o := admin.Options{Address: a.Address, Token: string(a.Token), OperatorToken: string(a.OperatorToken), ViewerToken: string(a.ViewerToken), Pprof: a.Pprof, PublicMetrics: a.PublicMetrics, MetricsToken: string(a.MetricsToken), Ready: checkReady, Log: log}
 	if a.TLS.Cert != "" {
 		o.TLS = &listener.TLS{CertFile: a.TLS.Cert, KeyFile: a.TLS.Key}
 	}
@@ -57,7 +58,7 @@ func (n *Node) serveAdmin(cfg *config.Config) {
 		Name: n.name, Version: Version, Clock: n.poller.Clock(), Broker: n.broker, Listeners: n.listeners, Queues: n.store.Queues,
 		Replicas: n.Replicas(), Connectors: n.connectors, Past: n.history.Load(), Users: n.access.Authenticator, Rules: n.access.rules, Routing: n.routing,
 		Zone: cfg.Node.Zone, Bans: n.bans, Tenants: n.tenants, Monitor: n.newMonitor(timeline), CheckReady: n.CheckReady, ReloadNode: n.reloadFiles,
-		Config: nodeConfig{n}, Timeline: timeline,
+		Config: nodeConfig{n}, Timeline: timeline, Standbys: n.store.Standbys,
 	}
 	if parts.Replicas != nil {
 		n.logs.SetNodeNames(parts.Monitor.NodeName)
@@ -75,7 +76,7 @@ func (n *Node) serveAdmin(cfg *config.Config) {
 	if n.admin == nil {
 		return
 	}
-	o := n.adminOptions(cfg)
+	o := adminOptions(cfg, n.CheckReady, n.log)
 	o.NodeComponents = parts
 	n.watchers.Go(func() { parts.Monitor.Run(n.watchCtx.Done()) })
 	n.watchers.Go(func() { parts.CollectSeries(n.watchCtx) })
@@ -104,13 +105,13 @@ func (n *Node) newMonitor(timeline *admin.Timeline) *monitor.Monitor {
 
 // stopAdmin stops the admin listener. It runs last during shutdown so that /readyz can report that
 // the node is stopping. Long requests, such as profiles, are aborted after one second.
-func (n *Node) stopAdmin() error {
-	if n.admin == nil {
+func stopAdmin(s *admin.Server) error {
+	if s == nil {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
-	if err := n.admin.Stop(ctx); !errors.Is(err, context.DeadlineExceeded) {
+	if err := s.Stop(ctx); !errors.Is(err, context.DeadlineExceeded) {
 		return err
 	}
 	return nil

@@ -136,7 +136,7 @@ func (n *Node) applySettings(ctx context.Context, own *configuration.Own, state 
 	}
 	if n.isServing {
 		n.listeners.SetLimits(listenerLimits(cfg))
-		n.connectors.Set(connectorsToRun(cfg), state.Routes())
+		n.connectors.Set(n.connectorsToRun(cfg), state.Routes())
 		if n.admin != nil {
 			n.admin.SetTokens(string(cfg.Admin.Token), string(cfg.Admin.OperatorToken), string(cfg.Admin.ViewerToken))
 		}
@@ -160,8 +160,8 @@ func (n *Node) applySettings(ctx context.Context, own *configuration.Own, state 
 // connectorsToRun returns the connectors that this node starts. It omits those whose URL is an
 // unresolved reference. A connector that only lacks a file is started, and reports the error
 // itself.
-func connectorsToRun(cfg *config.Config) map[string]config.Connector {
-	if !cfg.Node.RunConnectors {
+func (n *Node) connectorsToRun(cfg *config.Config) map[string]config.Connector {
+	if !cfg.Node.RunConnectors || n.store.Lineage().IsDrill {
 		return nil
 	}
 	all := maps.Clone(cfg.Connectors)

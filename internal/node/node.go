@@ -141,6 +141,14 @@ func InMemory() Option {
 // this module can call it.
 func OnDisk(d storage.Disk) Option { return func(o *options) { o.disk = &d } }
 
+func collectOptions(opts []Option) options {
+	o := options{disk: storage.SystemDisk(), time: clock.System()}
+	for _, set := range opts {
+		set(&o)
+	}
+	return o
+}
+
 // listen returns the function that opens client listeners, or nil to use the operating system's
 // network.
 func (o *options) listen() func(network, address string) (net.Listener, error) {
@@ -230,10 +238,10 @@ type Node struct {
 // The node never blocks on the logger. A separate goroutine writes the log records, and records
 // that arrive too fast are counted and dropped.
 func Start(ctx context.Context, cfg *config.Config, log *slog.Logger, opts ...Option) (*Node, error) {
-	o := options{disk: storage.SystemDisk(), time: clock.System()}
-	for _, set := range opts {
-		set(&o)
+	if cfg.Cluster.Standby {
+		return nil, errors.New("cluster.standby: a standby serves no clients, so it runs only with `millrace serve`")
 	}
+	o := collectOptions(opts)
 	n, err := startNode(ctx, cfg, log, o)
 	if errors.Is(err, storage.ErrRebuildRequested) && ctx.Err() == nil {
 		o.mustRebuild = true
@@ -340,12 +348,13 @@ func (n *Node) start(ctx context.Context, cfg *config.Config, o *options) (err e
 		err = n.restore(ctx)
 	}
 	if err != nil {
-		return errors.Join(err, n.poller.Stop(context.WithoutCancel(ctx)), n.store.Close(), n.stopAdmin())
+		return errors.Join(err, n.poller.Stop(context.WithoutCancel(ctx)), n.store.Close(), stopAdmin(n.admin))
 	}
 	cfg = n.config
 	n.broker.Overload.WatchRaft(n.store.RaftLag)
 	n.broker.Tenants.UsePeerBudget(n.store.Replicas.SmallestRetainedBudget)
-	n.broker.SetIdentity(n.store.Member.ID().Cluster)
+	lineage := n.store.Lineage()
+	n.broker.SetIdentity(lineage.Origin)
 	past := historyservice.Options{
 		Config: &cfg.History, Queues: n.store.Queues, Replicas: n.store.Replicas, Member: n.store.Member,
 		Log: n.store.WAL, Broker: n.broker, Routing: n.routing, Loops: len(n.poller.Loops()), Memory: n.memory, Dir: n.store.Dir, Logger: n.log,
@@ -355,7 +364,7 @@ func (n *Node) start(ctx context.Context, cfg *config.Config, o *options) (err e
 	n.openBans()
 	n.bans.SetFlappingPolicy(flappingPolicy(cfg))
 	n.connectors = connector.New(connector.Options{
-		Log: n.log, Queues: n.store.Queues, Retained: n.broker.Retained.Store(), Enter: n.connectAsConnector, Identity: n.store.Member.ID().Cluster,
+		Log: n.log, Queues: n.store.Queues, Retained: n.broker.Retained.Store(), Enter: n.connectAsConnector, Lineage: lineage,
 		Drops: n.broker.Drops(), MemoryLimit: n.memory, DefersSyncs: cfg.Storage.SyncInterval > 0, IsCurrent: n.isCurrent, Sync: n.syncSettings,
 		IsDiskLow: n.store.IsDiskLow, CheckTopic: n.broker.CheckTopic, IsStillAuthorized: n.broker.Access.IsStillAuthorized,
 	}, previousRoutes)
@@ -376,7 +385,7 @@ func (n *Node) start(ctx context.Context, cfg *config.Config, o *options) (err e
 	n.access.listeners.open.Store(n.listeners)
 	n.reload.Lock() // the settings may have changed in the meantime
 	n.listeners.SetLimits(listenerLimits(n.config))
-	n.connectors.Set(connectorsToRun(n.config), n.routes)
+	n.connectors.Set(n.connectorsToRun(n.config), n.routes)
 	n.isServing = true
 	n.reload.Unlock()
 	if n.store.Member.Mesh() != nil {
@@ -594,7 +603,7 @@ func (n *Node) Stop(ctx context.Context) error {
 		if n.routing != nil {
 			n.routing.Stop()
 		}
-		n.stopErr = errors.Join(err, n.poller.Stop(context.WithoutCancel(ctx)), n.store.Close(), n.stopAdmin())
+		n.stopErr = errors.Join(err, n.poller.Stop(context.WithoutCancel(ctx)), n.store.Close(), stopAdmin(n.admin))
 		n.access.Close()
 		n.tracer.Stop()
 		n.logs.Flush(logging.FlushTime)

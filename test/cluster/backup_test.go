@@ -91,12 +91,19 @@ func (d *keptData) found(c *nodes) {
 // grown starts a single node on an existing data directory and adds two new nodes.
 func grown(t *testing.T, dir string) *nodes {
 	t.Helper()
+	c := startFirst(t, dir)
+	c.add(2)
+	c.moved(0)
+	return c
+}
+
+// startFirst starts the first node of a new cluster on an existing data directory.
+func startFirst(t *testing.T, dir string) *nodes {
+	t.Helper()
 	a := freeAddresses(t, 2)
 	c := &nodes{t: t, addrs: make([]string, 1), join: a[0], admin: a[1:], settings: []string{"queues.defaults.partitions=3"}}
 	c.list = []*process.Node{process.New(t, dir, "cluster.address="+a[0], "node.name=n1", "admin.address="+a[1], "queues.defaults.partitions=3")}
 	c.up(0)
-	c.add(2)
-	c.moved(0)
 	return c
 }
 

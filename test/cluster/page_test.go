@@ -21,7 +21,7 @@ import (
 func TestCommandsOfTheClusteringPage(t *testing.T) {
 	tier.SkipInGate(t, "restarts or moves real nodes for many seconds")
 	script := "set -e\n"
-	for _, name := range []string{"high-availability/high-availability.md", "high-availability/clustering.md", "high-availability/rolling-upgrades.md", "high-availability/scaling.md", "high-availability/failover.md"} {
+	for _, name := range []string{"high-availability/high-availability.md", "high-availability/clustering.md", "high-availability/rolling-upgrades.md", "high-availability/scaling.md", "high-availability/failover.md", "high-availability/disaster-recovery.md"} {
 		page, err := os.ReadFile("../../docs/" + name)
 		if err != nil {
 			t.Fatal(err)

@@ -207,7 +207,7 @@ func (n *Node) readLog(cmd *exec.Cmd, out interface{ Read([]byte) (int, error) }
 		if words := strings.Fields(line); len(words) >= 4 && words[0] == "listener" && words[1] == "mqtt" {
 			addr = words[3]
 		}
-		if strings.Contains(line, "msg=ready") && addr != "" {
+		if strings.Contains(line, "msg=ready") && (addr != "" || strings.Contains(line, "role=standby")) {
 			ready <- addr
 			addr = ""
 		}

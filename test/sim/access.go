@@ -57,21 +57,26 @@ func (w *World) createUsers() {
 // post repeats an idempotent request on the nodes in turn. It reports whether it succeeded before
 // the publishing phase ended.
 func (w *World) post(path, contentType, body string) bool {
+	return w.request(http.MethodPost, path, contentType, body)
+}
+
+// request is like post, for any method.
+func (w *World) request(method, path, contentType, body string) bool {
 	const maxAttempts = 10_000
 	api := &http.Client{Timeout: 2 * time.Second, Transport: &http.Transport{DialContext: w.clientProcess.DialContext, DisableKeepAlives: true}}
 	for i := 0; i < maxAttempts && w.publishCtx.Err() == nil; i++ {
 		address := "http://" + w.nodes[i%len(w.nodes)].at(adminPort) + "/api/v1/" + path
 		// The URL is valid.
-		request, _ := http.NewRequestWithContext(w.publishCtx, http.MethodPost, address, strings.NewReader(body))
+		request, _ := http.NewRequestWithContext(w.publishCtx, method, address, strings.NewReader(body))
 		request.Header = http.Header{"Authorization": {"Bearer " + adminToken}, "Content-Type": {contentType}}
 		if response, err := api.Do(request); err == nil {
 			text, _ := io.ReadAll(response.Body) // the status is enough
 			response.Body.Close()
 			switch status := response.StatusCode; {
-			case status == http.StatusOK:
+			case status < http.StatusMultipleChoices:
 				return true
 			case status < http.StatusInternalServerError && status != http.StatusConflict:
-				w.reportViolation(ruleAnswer, "", "POST %s returns %d %s", path, status, text)
+				w.reportViolation(ruleAnswer, "", "%s %s returns %d %s", method, path, status, text)
 				return false
 			}
 		}

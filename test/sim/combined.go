@@ -362,7 +362,7 @@ func (p *Plan) isStored(topic string) bool {
 }
 
 // hasDefaults reports whether the nodes keep their default limits.
-func (p *Plan) hasDefaults() bool { return p.Keeping != nil || p.Overload != nil }
+func (p *Plan) hasDefaults() bool { return p.Keeping != nil || p.Overload != nil || p.Disaster != nil }
 
 // listSettings returns the settings that the plan applies to every node, as KEY=VALUE.
 func (p *Plan) listSettings() []string {

@@ -56,6 +56,10 @@ const (
 	// ruleConnect: 10 s after the last fault, a persistent client of any session shard can connect
 	// through any node.
 	ruleConnect = "connect"
+	// rulePromoted: a promoted standby has every message, retained message and ban that was
+	// acknowledged before its recovery point, unless a consumer has processed the message. Without
+	// faults, that point is less than two seconds old.
+	rulePromoted = "promoted"
 	// ruleStay: the clients of a healthy node stay connected while other nodes stop, fail or
 	// return.
 	ruleStay = "stay"

@@ -125,12 +125,7 @@ func (m *Machine) Start(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	m.mu.Lock()
-	m.diskState = new(sharedDiskState)
-	process, disk := m.net.Run(m.addr), storage.Disk{Log: m.logs, State: m.tables(), Segment: cmp.Or(m.plan.SegmentSize, 1<<20)}
-	m.logs.Watch(m.delayWrite)
-	m.applyCapacity()
-	m.mu.Unlock()
+	process, disk := m.net.Run(m.host()), m.mountDisks()
 	options := []node.Option{node.WithNetworkAndClock(process, m.clock()), node.OnDisk(disk), node.WithSpreadFrom(m.plan.SpreadFrom)}
 	if q := m.plan.Sequence; q != nil && q.ChecksFiles {
 		options = append(options, node.WithSettings(func() (*config.Config, error) { return m.loadConfig() }))
@@ -152,6 +147,16 @@ func (m *Machine) Start(ctx context.Context) error {
 	m.node, m.process = n, process
 	m.mu.Unlock()
 	return nil
+}
+
+// mountDisks returns the disks for a new process.
+func (m *Machine) mountDisks() storage.Disk {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.diskState = new(sharedDiskState)
+	m.logs.Watch(m.delayWrite)
+	m.applyCapacity()
+	return storage.Disk{Log: m.logs, State: m.tables(), Segment: cmp.Or(m.plan.SegmentSize, 1<<20)}
 }
 
 // tables returns the file system of the session store. The caller holds mu.
@@ -340,6 +345,17 @@ func (m *Machine) Kill() {
 	if n == nil {
 		return
 	}
+	m.cutPower()
+	p.Kill()
+	go func() { // exits once the old node, which has lost its disks and network, has stopped
+		ctx, cancel := context.WithCancel(context.Background())
+		cancel()
+		_ = n.Stop(ctx)
+	}()
+}
+
+// cutPower takes the disks away from the running process.
+func (m *Machine) cutPower() {
 	m.mu.Lock()
 	state := m.state.CrashClone(pebblefs.CrashCloneCfg{UnsyncedDataPercent: 50 * m.rng.IntN(3), RNG: m.rng})
 	m.logs.CutPower(1)
@@ -348,10 +364,4 @@ func (m *Machine) Kill() {
 	m.tables().chargeExisting(m.foreign)
 	m.boots++
 	m.mu.Unlock()
-	p.Kill()
-	go func() { // exits once the old node, which has lost its disks and network, has stopped
-		ctx, cancel := context.WithCancel(context.Background())
-		cancel()
-		_ = n.Stop(ctx)
-	}()
 }

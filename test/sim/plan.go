@@ -26,6 +26,8 @@ type Plan struct {
 	Keeping *Keeping
 	// Overload, if it is not nil, replaces the clients and faults, and makes work take time.
 	Overload *Overload
+	// Disaster, if it is not nil, replaces the clients and faults, and promotes a standby.
+	Disaster *Disaster
 
 	History     bool // enables message history
 	HistoryRate int  // history.max_rate in bytes per second; 0 means the default
@@ -101,6 +103,9 @@ func Make(seed uint64) *Plan {
 	}
 	if seed >= firstSequenceSeed {
 		return generateSequence(seed)
+	}
+	if seed >= firstDisasterSeed {
+		return planDisaster(seed)
 	}
 	if seed >= firstOverloadSeed {
 		return planOverload(seed)
@@ -197,6 +202,7 @@ const (
 	firstLivenessSeed        = 120_000_000
 	firstKeptSeed            = 130_000_000
 	firstOverloadSeed        = 140_000_000
+	firstDisasterSeed        = 150_000_000
 	firstSequenceSeed        = 200_000_000
 	firstFileSeed            = 300_000_000
 	firstSpreadSeed          = 1_000_000_000
@@ -324,6 +330,9 @@ func (p *Plan) String() string {
 	}
 	if p.Keeping != nil {
 		fmt.Fprintf(&b, "            %s\n", formatFields(*p.Keeping))
+	}
+	if p.Disaster != nil {
+		fmt.Fprintf(&b, "            %s\n", formatFields(*p.Disaster))
 	}
 	if p.Overload != nil {
 		fmt.Fprintf(&b, "            %s\n", formatFields(*p.Overload))

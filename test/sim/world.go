@@ -94,6 +94,8 @@ func (p *Plan) Run(log *slog.Logger) *RunReport {
 		awaitClients = w.runLiveness()
 	} else if p.Keeping != nil {
 		awaitClients = w.runKeeping()
+	} else if p.Disaster != nil {
+		awaitClients = w.runDisaster(log, hush)
 	} else if p.Overload != nil {
 		awaitClients = w.runOverload()
 	} else if len(p.Fills) > 0 {

@@ -121,6 +121,25 @@ func (s *ShardMachine) Export() (io.ReadCloser, error) { return s.store.Export(s
 // Import implements replog.DurableMachine.
 func (s *ShardMachine) Import(from io.Reader) error { return s.store.Import(s.shard, from) }
 
+// Replace implements replog.MirroredStore.
+func (s *ShardMachine) Replace(from io.Reader) error { return s.store.Replace(s.shard, from) }
+
+// Sync implements replog.MirroredStore.
+func (s *ShardMachine) Sync() error { return s.store.Sync() }
+
+// ApplyKeeping implements replog.MirroredMachine. The outbox then routes its messages again, and
+// the destinations that have them discard them.
+func (s *ShardMachine) ApplyKeeping(entries []replog.Entry) (err error) {
+	for _, e := range entries {
+		for i := range e.Commands {
+			if e.Commands[i].Data, err = sessionstore.KeepOutbox(e.Commands[i].Data); err != nil {
+				return err
+			}
+		}
+	}
+	return s.Apply(entries)
+}
+
 // Restore implements replog.StateMachine.
 func (s *ShardMachine) Restore(index uint64, data []byte) error {
 	need, err := StoredUpTo(index, data)

@@ -69,8 +69,8 @@ func (b *retainedVersionBucket) listDiffering(theirs []byte) (topics []string) {
 // beginRetainedSync sends the link's frameDigest if that is due. The peer's clients depend on this
 // node's responses from then on, so a starting node first applies the peer's filters.
 func (n *PeerNodes) beginRetainedSync(o *peerNode) {
-	if !o.isPulling && (n.serves.Load() || o.filters.Load() != nil && o.requested == 0) && o.owesDigest.CompareAndSwap(true, false) {
-		o.isPulling = true
+	if !o.isPulling.Load() && (n.serves.Load() || o.filters.Load() != nil && o.requested == 0) && o.owesDigest.CompareAndSwap(true, false) {
+		o.isPulling.Store(true)
 		o.out.sendFrame(frameDigest, n.retained.digest())
 	}
 }
@@ -98,7 +98,7 @@ func (n *PeerNodes) handleSyncFrame(o *peerNode, kind byte, r *frameReader) {
 	case frameSliceDigests:
 		go n.sendDiffering(o, link, wire.Decoder{Rest: slices.Clone(r.Rest)}) // exits likewise
 	case frameComplete:
-		o.isPulling = false
+		o.isPulling.Store(false)
 		wake.Signal(o.pulled)
 		o.markSynced()
 	}
@@ -159,4 +159,25 @@ func pauseAfterWork(began time.Time) {
 	if took := time.Since(began); took > 200*time.Microsecond {
 		time.Sleep(min(took, maxRetainedPause))
 	}
+}
+
+// HasAllRetained reports whether this node has stored every retained message that the cluster has
+// acknowledged. isAlive reports whether a node's epoch is active.
+func (n *PeerNodes) HasAllRetained(isAlive func(node uint64) bool) bool {
+	n.unsaved.mu.Lock()
+	hasUnsaved := n.unsaved.saving
+	n.unsaved.mu.Unlock()
+	if !n.serves.Load() || hasUnsaved || n.IsInMinority() {
+		return false
+	}
+	for _, o := range *n.all.Load() {
+		if !o.out.linked.Load() {
+			if isAlive(o.number) {
+				return false
+			}
+		} else if !o.silent.Load() && (o.owesDigest.Load() || o.isPulling.Load()) {
+			return false
+		}
+	}
+	return true
 }

@@ -153,6 +153,7 @@ type peerNode struct {
 	parked     atomic.Uint64           // see frameParked
 	lag        atomic.Pointer[linkLag] // replaced for each link
 	owesDigest atomic.Bool             // retained messages must be compared; see beginRetainedSync
+	isPulling  atomic.Bool             // frameDigest was sent, and frameComplete has not arrived
 	watermark  atomic.Uint64           // see frameWatermark
 	linkedAt   atomic.Uint64           // a connection number from the start of the last link
 	// greetingDeadline is the time, as a connection number, until which reattachments wait for the
@@ -166,9 +167,8 @@ type peerNode struct {
 	tombstones *tombstoneDigests
 
 	// The following fields are accessed only by the link's goroutine.
-	process   uint64        // the peer's process ID; 0 if unknown
-	isPulling bool          // frameDigest was sent, and frameComplete has not arrived
-	pulled    chan struct{} // tells pullRetained that the peer has sent frameComplete
+	process uint64        // the peer's process ID; 0 if unknown
+	pulled  chan struct{} // tells pullRetained that the peer has sent frameComplete
 	// served is set if this node was already serving clients when the link opened.
 	served  bool
 	matches topic.Matches[remoteSubscriber] // scratch space for catchUp
@@ -415,7 +415,7 @@ func (n *PeerNodes) Linked(number uint64, s *mesh.Stream) {
 	n.announceClients(o)
 	go n.sendWatermarks(s) // exits when the link closes
 	n.takenOver.sendFilter(o)
-	o.isPulling = false
+	o.isPulling.Store(false)
 	o.owesDigest.Store(true)
 	n.beginRetainedSync(o)
 	o.out.endGreeting()

@@ -98,6 +98,7 @@ type Change struct {
 	OpenLayout    *OpenLayout    `json:"open_layout,omitempty"`
 
 	Configure *ConfigureNode `json:"configure,omitempty"`
+	Standby   *SetStandby    `json:"standby,omitempty"`
 
 	Drain     *DrainNode      `json:"drain,omitempty"`
 	Transfer  *TransferLeader `json:"transfer,omitempty"`
@@ -188,6 +189,8 @@ type Table struct {
 	// Sessions describes the session shards as if they were partitions of a queue. It is nil on a
 	// standalone node.
 	Sessions *QueueRecord `json:"sessions,omitempty"`
+	// Standbys lists the standbys, which are no nodes.
+	Standbys []Standby `json:"standbys,omitempty"`
 	// Drained lists the nodes that should not lead any log.
 	Drained []uint64 `json:"drained,omitempty"`
 	// Configuration holds the cluster settings.
@@ -217,7 +220,7 @@ func (t *Table) Standalone(staysCluster bool) *Table {
 	alone.Documents = maps.Clone(t.Documents)
 	if !staysCluster {
 		maps.DeleteFunc(alone.Documents, func(name string, _ ConfigDocument) bool {
-			return !strings.HasPrefix(name, FilePrefix) && !slices.Contains([]string{HistoryDeletions, Bans, APIKeys, Users, RevocationSweep}, name)
+			return !strings.HasPrefix(name, FilePrefix) && !slices.Contains([]string{HistoryDeletions, Bans, APIKeys, Users, RevocationSweep, LineageDocument}, name)
 		})
 	}
 	for _, r := range t.Queues {
@@ -264,6 +267,8 @@ func (t *Table) Apply(data []byte) (uint64, error) {
 		return t.leave(c.Leave)
 	case c.Configure != nil:
 		return t.configureNode(c.Configure)
+	case c.Standby != nil:
+		return 0, t.setStandby(c.Standby)
 	case c.Drain != nil:
 		return t.drain(c.Drain)
 	case c.Transfer != nil:

@@ -25,6 +25,8 @@ func (t *Table) raiseLevel(c *RaiseLevel) error {
 	switch {
 	case slices.ContainsFunc(t.Nodes, func(n Node) bool { return !slices.Contains(c.Nodes, n.Number) }):
 		return ErrOutdated
+	case slices.ContainsFunc(t.Standbys, func(s Standby) bool { return s.Supports < c.Level }):
+		return ErrOutdated
 	case c.Level > feature.Supported():
 		return feature.Unsupported(c.Level, ErrCommand)
 	}
@@ -57,6 +59,8 @@ func (c *Change) RequiredLevel() (level feature.Level, what string) {
 		level, key = feature.OfQueue(&c.Alter.Settings.Queue)
 	case c.SpreadBacklog != nil, c.OpenLayout != nil:
 		return feature.Keep, "spreading a backlog"
+	case c.Standby != nil:
+		return feature.Keep, "a standby"
 	case c.Apply != nil:
 		if v := c.Apply.Version; v != nil && v.Settings.FindAuto() != "" {
 			return feature.Keep, "the value auto of " + v.Settings.FindAuto()

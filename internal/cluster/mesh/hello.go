@@ -65,6 +65,7 @@ const (
 	forBeats    connectionPurpose = "beats"
 	forSnapshot connectionPurpose = "snapshot"
 	forClient   connectionPurpose = "client"
+	forStandby  connectionPurpose = "standby"
 	forRelay    connectionPurpose = "via"   // relay to another node; see Mesh.relay
 	forContact  connectionPurpose = "knock" // address announcement; see Mesh.rediscoverLoop
 )
@@ -213,7 +214,7 @@ func (m *Mesh) clientHandshake(c net.Conn, p *peer, w connectRequest) error {
 // serverHandshake reads and answers the hello on an accepted connection, and returns the peer and
 // the hello that the peer sent. ownerErr is the error from the socket owner check; if it is not
 // nil, the connection is refused with that error. A peer that fails authentication receives no
-// information about the cluster.
+// information about the cluster. The peer is nil for a standby.
 func (m *Mesh) serverHandshake(c net.Conn, r io.Reader, ownerErr error) (*peer, *hello, error) {
 	theirs, err := readHello(r)
 	if err != nil {
@@ -227,6 +228,8 @@ func (m *Mesh) serverHandshake(c net.Conn, r io.Reader, ownerErr error) (*peer, 
 		answer, why = &hello{ProtocolRange: SupportedProtocols()}, ownerErr.Error()
 	case !sameToken(theirs.Token, m.o.Token):
 		answer, why = &hello{ProtocolRange: SupportedProtocols()}, "the two nodes have different values for cluster.token"
+	case theirs.For == forStandby:
+		why = m.validateStandby(theirs)
 	case why == "" && theirs.To != m.o.Self.Number && theirs.For != forContact:
 		why = fmt.Sprintf("expected node %d at this address, but found node %d", theirs.To, m.o.Self.Number)
 	case theirs.To == m.o.Self.Number && m.checkRollback(theirs):
@@ -240,6 +243,9 @@ func (m *Mesh) serverHandshake(c net.Conn, r io.Reader, ownerErr error) (*peer, 
 	}
 	if why != "" {
 		return nil, nil, fmt.Errorf("%w: %s", errRefused, why)
+	}
+	if theirs.For == forStandby {
+		return nil, theirs, nil
 	}
 	p.setAddress(theirs.Address)
 	p.recordObservedAddress(c.RemoteAddr(), theirs)

@@ -101,6 +101,8 @@ type Mesh struct {
 	removed    atomic.Bool                          // see checkRemoval
 	mu         sync.Mutex
 	peers      map[uint64]*peer // guarded by mu
+
+	serveStandby atomic.Pointer[func(net.Conn)] // set by ServeStandbys; nil until then
 }
 
 // New returns a Mesh. It makes no connections until Start is called.

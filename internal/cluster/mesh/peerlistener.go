@@ -165,6 +165,9 @@ func (p *PeerListener) dispatch(c net.Conn, ownerErr error, markAuthenticated fu
 	// It is safe to read from c directly. The reader r has no buffered data, because the peer waits
 	// for the hello response before it sends more.
 	switch {
+	case h.For == forStandby:
+		(*m.serveStandby.Load())(c)
+		return nil
 	case h.For == forSnapshot:
 		return from.readSnapshot(c, r)
 	case h.For == forClient:

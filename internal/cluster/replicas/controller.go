@@ -285,7 +285,7 @@ func (con *Controller) Propose(change *catalog.Change, done func(id, index uint6
 		done(r.Value, o.Index, con.explainNoLeader(errors.Join(o.Err, r.Err)))
 	})
 	// A change of the configuration may be what frees the disk.
-	essential := change.Apply != nil || change.Delete != nil || change.Join != nil || change.Raise != nil || change.Configure != nil ||
+	essential := change.Apply != nil || change.Delete != nil || change.Join != nil || change.Raise != nil || change.Configure != nil || change.Standby != nil ||
 		change.EndBacklog != nil || change.OpenLayout != nil || change.JoinBacklog != nil && con.Table().FindQueue(change.JoinBacklog.Name) != nil ||
 		change.Create != nil && con.isDeadLetterQueueInUse(change.Create.Name) ||
 		change.Forget != nil || change.Leave != nil || change.Write != nil && (slices.Contains(essentialDocuments, change.Write.Name) || strings.HasPrefix(change.Write.Name, catalog.FilePrefix))

@@ -81,10 +81,12 @@ func (c recoveredCatalog) Snapshot(dst []byte) ([]byte, error) {
 type recoveredPartition struct{ m *partition.Machine }
 
 // Apply implements replog.StateMachine.
-func (p recoveredPartition) Apply(entries []replog.Entry) error {
+func (p recoveredPartition) Apply(entries []replog.Entry) error { return applyEach(entries, p.m.Apply) }
+
+func applyEach(entries []replog.Entry, apply func(index uint64, n int, data []byte) partition.CommandResult) error {
 	for i := range entries {
 		for n := range entries[i].Commands {
-			if r := p.m.Apply(entries[i].Index, n, entries[i].Commands[n].Data); errors.Is(r.Err, partition.ErrUnknown) {
+			if r := apply(entries[i].Index, n, entries[i].Commands[n].Data); errors.Is(r.Err, partition.ErrUnknown) {
 				return fmt.Errorf("entry %d: %w", entries[i].Index, feature.Unsupported(feature.Base, r.Err))
 			}
 		}

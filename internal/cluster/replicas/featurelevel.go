@@ -50,6 +50,11 @@ func (con *Controller) nodesBelow(level feature.Level) (names []string) {
 			names = append(names, n.Name)
 		}
 	}
+	for _, s := range con.Table().Standbys {
+		if s.Supports < level {
+			names = append(names, s.Name)
+		}
+	}
 	return names
 }
 
@@ -74,6 +79,9 @@ func (con *Controller) raiseLevel(ctx context.Context) {
 	raise := catalog.RaiseLevel{Level: feature.Supported()}
 	for _, n := range con.Nodes() {
 		raise.Level, raise.Nodes = min(raise.Level, con.SupportedLevel(n.Number)), append(raise.Nodes, n.Number)
+	}
+	for _, s := range con.Table().Standbys {
+		raise.Level = min(raise.Level, s.Supports)
 	}
 	if con.Allows(raise.Level) {
 		return

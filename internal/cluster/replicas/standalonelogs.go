@@ -21,7 +21,7 @@ func (l *standaloneLogs) Open(group uint64, m replog.StateMachine, r Replication
 	_, isPartition := m.(PartitionMachine)
 	g, err := l.host.Open(replog.GroupConfig{
 		ID: group, Replica: 1, Machine: m, Members: []replog.Member{{Replica: 1, Node: l.node}},
-		Settings: replog.GroupSettings{Mode: r.Mode, MinInSync: r.MinInSync}, BorrowsData: isPartition, HasFlowControl: isPartition,
+		Settings: r.standaloneSettings(), BorrowsData: isPartition, HasFlowControl: isPartition,
 	})
 	if err != nil {
 		return nil, err
@@ -79,6 +79,11 @@ func (l standaloneLog) Read(r *replog.Reader, lo uint64, maxBytes int) ([]replog
 
 // Set implements ReplicatedLog.
 func (l standaloneLog) Set(r ReplicationSettings, _ *catalog.Placement) error {
-	l.g.SetSettings(replog.GroupSettings{Mode: r.Mode, MinInSync: r.MinInSync})
+	l.g.SetSettings(r.standaloneSettings())
 	return nil
+}
+
+// standaloneSettings omits MinInSync, which the restored backup of a cluster can still have.
+func (r *ReplicationSettings) standaloneSettings() replog.GroupSettings {
+	return replog.GroupSettings{Mode: r.Mode}
 }

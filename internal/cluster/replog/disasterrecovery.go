@@ -74,14 +74,14 @@ func (r *DisasterRecovery) replay(wanted func(group uint64) bool) error {
 	var failed error
 	err := r.log.Replay(spans, func(id uint64, e *wal.Entry) bool {
 		if failed == nil {
-			failed = r.groups[id].apply(e)
+			failed = r.groups[id].apply(e, r.groups[id].machine.Apply)
 		}
 		return failed == nil
 	})
 	return errors.Join(failed, err)
 }
 
-func (r *recoveredReplica) apply(e *wal.Entry) (err error) {
+func (r *recoveredReplica) apply(e *wal.Entry, apply func([]Entry) error) (err error) {
 	r.applied = e.Index
 	if raftpb.EntryType(e.Tag) != raftpb.EntryNormal || !hasCommands(e.Data) {
 		return nil
@@ -90,7 +90,7 @@ func (r *recoveredReplica) apply(e *wal.Entry) (err error) {
 	if r.commands, err = appendCommands(r.commands[:0], bytes.Clone(e.Data)); err != nil {
 		return fmt.Errorf("replog: entry %d: %w", e.Index, err)
 	}
-	return r.machine.Apply([]Entry{{Index: e.Index, Term: e.Term, Commands: r.commands}})
+	return apply([]Entry{{Index: e.Index, Term: e.Term, Commands: r.commands}})
 }
 
 // Commit removes the Partial groups and rewrites every other group as a single-replica group. The
@@ -113,11 +113,7 @@ func (r *DisasterRecovery) Commit() error {
 // newer than all earlier ones, so an empty Raft entry is appended first to provide a new index.
 func (r *recoveredReplica) writeSoleMembership(log *wal.Log, id uint64) error {
 	next := r.applied + 1
-	c, err := newMemberConfig(next, []Member{{Replica: 1, Node: 1}})
-	if err != nil {
-		return err
-	}
-	data, err := (&snapshotEnvelope{applied: next, conf: c}).append(nil)
+	data, err := encodeSoleEnvelope(next)
 	if err == nil {
 		data, err = r.machine.Snapshot(data)
 	}
@@ -134,4 +130,13 @@ func (r *recoveredReplica) writeSoleMembership(log *wal.Log, id uint64) error {
 	}
 	u = wal.GroupUpdate{Group: id, Snapshot: &wal.Snapshot{Index: next, Data: data}, State: &wal.HardState{Term: term, Commit: next}}
 	return log.Append(&u, nil)
+}
+
+// encodeSoleEnvelope returns the start of a snapshot in which replica 1 is the only member.
+func encodeSoleEnvelope(applied uint64) ([]byte, error) {
+	c, err := newMemberConfig(applied, []Member{{Replica: 1, Node: 1}})
+	if err != nil {
+		return nil, err
+	}
+	return (&snapshotEnvelope{applied: applied, conf: c}).append(nil)
 }

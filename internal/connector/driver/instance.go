@@ -11,6 +11,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/platform/clock"
 	"github.com/millrace-mq/millrace/internal/protocol/drop"
@@ -31,8 +32,8 @@ type Services struct {
 	Enter func(connector string) (net.Conn, error)
 	// CheckTopic returns an error if the local broker would reject every message on a topic.
 	CheckTopic func(name []byte) error
-	// Identity identifies the cluster, or the node if it is standalone.
-	Identity string
+	// Lineage identifies the cluster, or the node if it is standalone.
+	Lineage catalog.Lineage
 	// DefersSyncs is true if queues acknowledge messages before syncing them to disk. A power loss
 	// can then discard the newest messages of a queue, and new messages reuse their offsets.
 	DefersSyncs bool
@@ -40,8 +41,12 @@ type Services struct {
 	IsDiskLow func() bool
 }
 
-// Self returns the ShortIdentity of the local broker.
-func (s *Services) Self() string { return ShortIdentity(s.Identity) }
+// Self returns the ShortIdentity of the local broker. It stays the same after a restore.
+func (s *Services) Self() string { return ShortIdentity(s.Lineage.Origin) }
+
+// Generation is like Self, but changes with each restore, because that reuses the offsets of
+// queues.
+func (s *Services) Generation() string { return ShortIdentity(s.Lineage.Cluster) }
 
 // Now returns the node time in milliseconds.
 func (s *Services) Now() int64 { return s.Queues.Clock().Now() }

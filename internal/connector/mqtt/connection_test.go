@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/config"
 	shared "github.com/millrace-mq/millrace/internal/connector"
 	"github.com/millrace-mq/millrace/internal/connector/driver"
@@ -22,7 +23,7 @@ import (
 func newConnectorFor(url string) *connector {
 	o := config.DefaultConnector()
 	o.URL, o.Timeout = config.URL(url), time.Second
-	return newConnector(driver.NewInstance(&driver.Services{Identity: "self", Log: slog.New(slog.DiscardHandler)}, "c", o))
+	return newConnector(driver.NewInstance(&driver.Services{Lineage: catalog.Lineage{Cluster: "self", Origin: "self"}, Log: slog.New(slog.DiscardHandler)}, "c", o))
 }
 
 // serveTCP passes each connection to handle, and then discards its input. It returns its address

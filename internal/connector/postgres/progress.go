@@ -151,8 +151,8 @@ func (pw *postgresWriter) recordWritten(count uint64) {
 }
 
 // loadCheckpoint reads the group's checkpoint. If that has no writer, or fork is true, it commits a
-// new one, which stands for a new row in progressTable.
-func (pw *postgresWriter) loadCheckpoint(ctx context.Context, fork bool) error {
+// new one, which stands for a new row in progressTable. heir, unless 0, replaces only the writer.
+func (pw *postgresWriter) loadCheckpoint(ctx context.Context, fork bool, heir uint64) error {
 	ps := pw.ps
 	if err := ps.CommitSettlements(ctx); err != nil { // includes those of an earlier sender
 		return err
@@ -163,7 +163,9 @@ func (pw *postgresWriter) loadCheckpoint(ctx context.Context, fork bool) error {
 	}
 	c := queues.GroupCheckpoint{Checkpoint: group.Checkpoint, GroupID: group.ID, Tenure: ps.Tenure()}
 	if c.Writer == 0 || fork {
-		c.Checkpoint = partition.Checkpoint{Writer: max(1, rand.Uint64())}
+		c.Checkpoint = partition.Checkpoint{Writer: pw.tagWriter(rand.Uint64())}
+	} else if heir != 0 {
+		c.Writer = heir
 	}
 	if keeps := pw.c.Settings.KeepWritten > 0; c.Retains != keeps {
 		c.Retains, c.RetainFrom = keeps, group.Floor
@@ -231,7 +233,11 @@ func (pw *postgresWriter) releaseWritten(floor uint64) {
 // source returns the key of the partition's row in progressTable.
 func (s *postgresSink) source() string {
 	c, _ := s.writer.currentCheckpoint()
-	return fmt.Sprintf("%s/%d/%016x", s.c.Name, s.w.Partition().Number, c.Writer)
+	return s.sourceOf(c.Writer)
+}
+
+func (s *postgresSink) sourceOf(writer uint64) string {
+	return fmt.Sprintf("%s/%d/%016x", s.c.Name, s.w.Partition().Number, writer)
 }
 
 // beginVerified implements beginFunc. It first resolves any difference between the database's count
@@ -243,7 +249,13 @@ func (s *postgresSink) beginVerified(ctx context.Context) (*batchTransaction, er
 		group := ps.Group()
 		c, isDurable := s.writer.currentCheckpoint()
 		if !isDurable || c.GroupID != group.ID {
-			if err := s.writer.loadCheckpoint(ctx, false); err != nil {
+			if err := s.writer.loadCheckpoint(ctx, false, 0); err != nil {
+				return nil, err
+			}
+			continue
+		}
+		if s.writer.isInherited(c.Writer) {
+			if err := s.inheritProgress(ctx, c.Checkpoint); err != nil {
 				return nil, err
 			}
 			continue
@@ -321,7 +333,7 @@ func (s *postgresSink) hasMessage(offset uint64, digest int64) (bool, error) {
 // fork moves the sender to a new row in progressTable.
 func (s *postgresSink) fork(ctx context.Context) error {
 	c, old := s.c, s.source()
-	if err := s.writer.loadCheckpoint(ctx, true); err != nil {
+	if err := s.writer.loadCheckpoint(ctx, true, 0); err != nil {
 		return err // a deposed leader ends here
 	}
 	// With deferred syncs, a power loss can take written messages from the queue.

@@ -50,7 +50,7 @@ type postgresSink struct {
 func (pw *postgresWriter) Open(ctx context.Context) (driver.Sink, error) {
 	c, w := pw.c, pw.ps
 	identity := fnv.New32a()
-	fmt.Fprint(identity, c.Self(), c.Name, w.Partition().Queue().ID, "/", w.Partition().Number)
+	fmt.Fprint(identity, c.Generation(), c.Name, w.Partition().Queue().ID, "/", w.Partition().Number)
 	name := fmt.Sprintf("millrace %.40s %08x", c.Name, identity.Sum32())
 	conn, err := c.connectPostgres(ctx, name)
 	if err != nil {

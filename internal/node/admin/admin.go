@@ -21,6 +21,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker"
 	"github.com/millrace-mq/millrace/internal/broker/routing"
 	"github.com/millrace-mq/millrace/internal/cluster/replicas"
+	"github.com/millrace-mq/millrace/internal/cluster/standby"
 	"github.com/millrace-mq/millrace/internal/connector"
 	"github.com/millrace-mq/millrace/internal/node/admin/web"
 	"github.com/millrace-mq/millrace/internal/node/bans"
@@ -61,6 +62,8 @@ type Options struct {
 	// Backup writes a backup of the node; see storage.Storage.Backup. It is nil if backups are
 	// unavailable.
 	Backup func(ctx context.Context, w io.Writer, partial bool) error
+	// IsStandby limits the API to backups. Ready then describes the standby.
+	IsStandby bool
 	// EditUsers changes the users that were created through the API, and applies the result.
 	EditUsers func(ctx context.Context, change func(*users.File) error) error
 	// Explain answers q with the help of get, which requests a path of this API as the caller.
@@ -102,9 +105,10 @@ type NodeComponents struct {
 	// authentication; password login is then unavailable.
 	Users *access.Authenticator
 	Rules *access.Rules
-	// Member and Routing are nil on a standalone node.
-	Member  *membership.LocalMember
-	Routing *routing.PeerNodes
+	// Member, Routing and Standbys are nil on a standalone node.
+	Standbys *standby.Supplier
+	Member   *membership.LocalMember
+	Routing  *routing.PeerNodes
 }
 
 // Server is the running admin listener.
@@ -290,7 +294,11 @@ func routes(o Options) *router {
 		scraper = Anyone
 	}
 	mux.handle("GET /metrics", scraper, o.Metrics.ServeHTTP)
-	newAPI(o, mux)
+	if o.IsStandby {
+		registerStandbyRoutes(&o, mux)
+	} else {
+		newAPI(o, mux)
+	}
 	return mux
 }
 

@@ -27,24 +27,28 @@ const CodePartialBackup = "partial"
 func (a *api) backup(w http.ResponseWriter, r *http.Request, in *struct {
 	Partial bool `query:"partial" doc:"Allow a backup from a node that has replicas of only some queues and sessions. To restore such a backup, you also need backups of other nodes."`
 }) {
+	a.sendBackup(w, r, in.Partial)
+}
+
+func (o *Options) sendBackup(w http.ResponseWriter, r *http.Request, isPartial bool) {
 	s := &backupResponseWriter{w: w, c: http.NewResponseController(w)}
-	a.Log.Info("backup started", "peer", r.RemoteAddr)
+	o.Log.Info("backup started", "peer", r.RemoteAddr)
 	began := time.Now()
-	err := a.Backup(r.Context(), s, in.Partial)
+	err := o.Backup(r.Context(), s, isPartial)
 	switch {
 	case err == nil:
-		a.Log.Info("backup completed", "peer", r.RemoteAddr, "bytes", s.bytes, "took", time.Since(began).Round(time.Millisecond).String())
+		o.Log.Info("backup completed", "peer", r.RemoteAddr, "bytes", s.bytes, "took", time.Since(began).Round(time.Millisecond).String())
 		return
 	case errors.Is(err, replicas.ErrPartial):
-		a.Log.Warn("backup refused", "peer", r.RemoteAddr, "error", err)
+		o.Log.Warn("backup refused", "peer", r.RemoteAddr, "error", err)
 		writeJSON(w, http.StatusConflict, &Failure{Message: err.Error(), Code: CodePartialBackup})
 		return
 	case slices.ContainsFunc(backupConflictErrors, func(r error) bool { return errors.Is(err, r) }):
-		a.Log.Warn("backup refused", "peer", r.RemoteAddr, "error", err)
+		o.Log.Warn("backup refused", "peer", r.RemoteAddr, "error", err)
 		writeJSONField(w, http.StatusConflict, "error", err.Error())
 		return
 	}
-	a.Log.Error("backup failed", "peer", r.RemoteAddr, "bytes", s.bytes, "error", err)
+	o.Log.Error("backup failed", "peer", r.RemoteAddr, "bytes", s.bytes, "error", err)
 	if s.bytes > 0 {
 		panic(http.ErrAbortHandler) // lets the client detect the truncation
 	}

@@ -17,8 +17,9 @@ type Cluster struct {
 	Node uint64 `json:"node"`
 	// Leaderless is the number of partitions with no known leader. Publishes to these partitions
 	// block.
-	Leaderless int           `json:"leaderless"`
-	Nodes      []ClusterNode `json:"nodes"`
+	Leaderless int              `json:"leaderless"`
+	Nodes      []ClusterNode    `json:"nodes"`
+	Standbys   []ClusterStandby `json:"standbys,omitempty"`
 	// FeatureLevel is the feature level of the cluster. It rises when all nodes support a higher
 	// level.
 	FeatureLevel      int                      `json:"feature_level"`
@@ -80,6 +81,7 @@ func (a *api) registerClusterEndpoints() {
 	registerAction(a, endpoint{
 		request: "DELETE " + c + "/nodes/{node}", role: Admin, summary: "Remove a node from the cluster and wait until its replicas have moved. Use the `heir` parameter to name the preferred node to take over these replicas", timeout: longTimeout,
 	}, a.removeNode)
+	registerAction(a, endpoint{request: "DELETE " + c + "/standbys/{standby}", role: Admin, summary: "Remove a standby, which then gets no more data"}, a.removeStandby)
 	registerJSON(a, endpoint{
 		request: "POST " + c + "/repair", role: Admin, summary: "List the Raft groups that have no quorum because the given nodes are lost. If `apply` is set, also remove those nodes and rebuild these groups, which can lose data", timeout: longTimeout,
 	}, a.repairCluster)
@@ -93,7 +95,7 @@ func (a *api) cluster(_ context.Context, in *struct {
 	if a.Member == nil {
 		return out, errNotClustered
 	}
-	out = Cluster{ID: a.Member.ID().Cluster, Node: a.Member.ID().Node, FeatureLevel: int(a.Replicas.Level())}
+	out = Cluster{ID: a.Member.ID().Cluster, Node: a.Member.ID().Node, FeatureLevel: int(a.Replicas.Level()), Standbys: describeStandbys(a.Standbys)}
 	loads, drained, distances := a.Replicas.NodeLoads(), a.Replicas.Drained(), a.Replicas.RoundTrips()
 	following, leaderless := a.Replicas.FollowerLags()
 	table := a.Replicas.Table()

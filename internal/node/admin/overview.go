@@ -38,8 +38,9 @@ type Overview struct {
 	Listeners []Listener `json:"listeners"`
 	Alarms    []Alarm    `json:"alarms"`
 
-	Nodes   []NodeSummary `json:"nodes,omitempty" doc:"The nodes that the overview covers. Only set in a cluster. In a cluster, the overview adds up the counts, rates and memory use of these nodes, and reports the highest latency of any node. The 'disk' field describes the node with the least free space. The fields 'node', 'version', 'started' and 'ready' describe the responding node."`
-	Missing []string      `json:"missing,omitempty" doc:"Cluster nodes that did not respond. The overview does not include their data."`
+	Nodes    []NodeSummary    `json:"nodes,omitempty" doc:"The nodes that the overview covers. Only set in a cluster. In a cluster, the overview adds up the counts, rates and memory use of these nodes, and reports the highest latency of any node. The 'disk' field describes the node with the least free space. The fields 'node', 'version', 'started' and 'ready' describe the responding node."`
+	Standbys []ClusterStandby `json:"standbys,omitempty" doc:"The standbys, as seen by the responding node."`
+	Missing  []string         `json:"missing,omitempty" doc:"Cluster nodes that did not respond. The overview does not include their data."`
 }
 
 // QueueTotals holds totals over the durable queues on this node.
@@ -104,7 +105,7 @@ type Listener struct {
 
 // Alarm is a condition that needs an operator's attention.
 type Alarm struct {
-	Code     string   `json:"code" doc:"Machine-readable alarm code: disk_failed, disk_full, disk_low, disk_slow, link_slow, tables_failing, data_damaged, data_repaired, data_quarantined, memory, loop_lag, overloaded, cpu_throttled, connect_overload, crl_stale, access_source_failing, messages_lost, unmatched_messages, queue_full, queue_grows, no_members, qos0_consumers, dead_letters, dead_letters_full, group_backlog, client_backlog, sessions_full, certificate, contested_client, denied_client, losing_client, slow_client, stuck_client, connector_waits, connector_lost_rows, connector_shared_progress, node_down, node_lagging, no_quorum, other_cluster, config_not_in_effect, config_unapplied, feature_unavailable, restart_required."`
+	Code     string   `json:"code" doc:"Machine-readable alarm code: disk_failed, disk_full, disk_low, disk_slow, link_slow, tables_failing, data_damaged, data_repaired, data_quarantined, memory, loop_lag, overloaded, cpu_throttled, connect_overload, crl_stale, access_source_failing, messages_lost, unmatched_messages, queue_full, queue_grows, no_members, qos0_consumers, dead_letters, dead_letters_full, group_backlog, client_backlog, sessions_full, certificate, contested_client, denied_client, losing_client, slow_client, stuck_client, connector_waits, connector_lost_rows, connector_shared_progress, node_down, node_lagging, no_quorum, too_few_nodes, standby_behind, drill, other_cluster, config_not_in_effect, config_unapplied, feature_unavailable, restart_required."`
 	Severity string   `json:"severity" enum:"critical,warning"`
 	Subject  string   `json:"subject,omitempty" doc:"Name of the affected queue, client, connector, listener or node."`
 	Text     string   `json:"text"`

@@ -37,6 +37,7 @@ func (a *api) overview(ctx context.Context, in *NodeParam) (o Overview, err erro
 		Node: own.Node, Version: own.Version, Started: own.Started, Now: own.Now, Ready: own.Ready, NotReadyReason: own.NotReadyReason, Disk: own.Disk,
 		Rates: map[string]float64{}, Totals: map[string]uint64{}, Dropped: map[string]uint64{}, Refused: map[string]uint64{},
 		Queues: QueueTotals{Count: own.Queues.Count, Messages: own.Queues.Messages, Bytes: own.Queues.Bytes}, Listeners: []Listener{}, Alarms: []Alarm{}, Missing: missing,
+		Standbys: describeStandbys(a.Standbys),
 	}
 	for _, r := range all {
 		o.addNode(r.value)

@@ -257,3 +257,8 @@ func (s *VersionStore) ProposeFile(from *State, own *Own, cause string) (p *Prop
 	}
 	return p, err
 }
+
+// ReadCurrent returns the current cluster settings of a table, with their files.
+func ReadCurrent(table *catalog.Table) Content {
+	return readVersion(table, table.Configuration.Current())
+}

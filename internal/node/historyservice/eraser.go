@@ -5,6 +5,7 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
+	"log/slog"
 	"math"
 	"slices"
 	"sync"
@@ -33,7 +34,8 @@ const (
 // Eraser removes deleted messages from this node's disk and from its backups. If the history is
 // disabled, it deletes all messages. Its methods are safe for concurrent use.
 type Eraser struct {
-	o       Options
+	o       Options // a standby sets only Log, Dir and Logger
+	catalog CatalogCopy
 	stop    context.CancelFunc
 	running sync.WaitGroup
 
@@ -48,12 +50,32 @@ type Eraser struct {
 // disabled.
 func StartEraser(o Options) *Eraser {
 	ctx, stop := context.WithCancel(context.Background())
-	e := &Eraser{o: o, stop: stop}
+	e := &Eraser{o: o, catalog: o.Replicas, stop: stop}
 	if o.Member.Mesh() == nil {
 		e.purgeIfDisabled(ctx) // at once, so that even a short run without history deletes it
 	}
 	e.running.Go(func() { e.run(ctx) })
 	return e
+}
+
+// CatalogCopy is a node's or a standby's copy of the catalog; see replicas.Controller.
+type CatalogCopy interface {
+	Table() *catalog.Table
+	Changed() <-chan struct{}
+}
+
+// StartStandbyEraser is like StartEraser, for a standby.
+func StartStandbyEraser(c CatalogCopy, log *wal.Log, dir *datadir.Dir, logger *slog.Logger) *Eraser {
+	ctx, stop := context.WithCancel(context.Background())
+	e := &Eraser{o: Options{Log: log, Dir: dir, Logger: logger}, catalog: c, stop: stop}
+	e.running.Go(func() { e.run(ctx) })
+	return e
+}
+
+// findMarks returns the document with the deletion marks, and the history, which may be nil.
+func (e *Eraser) findMarks() (catalog.ConfigDocument, *catalog.QueueRecord) {
+	table := e.catalog.Table()
+	return table.Documents[catalog.HistoryDeletions], table.FindQueue(catalog.History)
 }
 
 // Stop stops the Eraser and waits for its goroutine to exit. It is a no-op on a nil receiver.
@@ -67,13 +89,13 @@ func (e *Eraser) Stop() {
 // RedactBackup removes the deleted messages from a backup, whether or not they are still on disk.
 // If the history is disabled on this node, it removes all messages.
 func (e *Eraser) RedactBackup(image *wal.BackupImage) error {
-	q := e.o.Queues.History()
-	marks, err := decodeDeletionMarks(e.o.Replicas.Document(catalog.HistoryDeletions))
-	if !e.o.Config.Enabled {
+	d, q := e.findMarks()
+	marks, err := decodeDeletionMarks(d)
+	if e.o.Config != nil && !e.o.Config.Enabled {
 		marks = []history.DeletionMark{{All: true, Until: math.MaxInt64}}
 	}
 	if q != nil && len(marks) > 0 {
-		image.Redact(q.Partitions()[0].RaftGroup(), newRedactor(marks))
+		image.Redact(q.Groups[0], newRedactor(marks))
 	}
 	return err
 }
@@ -90,11 +112,11 @@ func newRedactor(marks []history.DeletionMark) wal.Redactor {
 // to erase.
 func (e *Eraser) run(ctx context.Context) {
 	var erase, purge <-chan time.Time
-	for changed := e.o.Replicas.Changed(); ; {
+	for changed := e.catalog.Changed(); ; {
 		if e.updateMarks() {
 			erase = time.After(eraseDelay)
 		}
-		if purge == nil && !e.purgeIfDisabled(ctx) {
+		if purge == nil && e.o.Queues != nil && !e.purgeIfDisabled(ctx) {
 			purge = time.After(retryInterval)
 		}
 		select {
@@ -116,7 +138,7 @@ func (e *Eraser) run(ctx context.Context) {
 // to the log. It returns true if they have changed and this node has not yet erased the messages
 // that they cover.
 func (e *Eraser) updateMarks() bool {
-	d, q := e.o.Replicas.Document(catalog.HistoryDeletions), e.o.Queues.History()
+	d, q := e.findMarks()
 	if d.Text == e.marks || q == nil {
 		return false
 	}
@@ -126,7 +148,7 @@ func (e *Eraser) updateMarks() bool {
 		e.o.Logger.Error("failed to read the list of deleted history messages", "error", err)
 		return false
 	}
-	e.erasure = e.o.Log.NewErasure(q.Partitions()[0].RaftGroup(), newRedactor(marks))
+	e.erasure = e.o.Log.NewErasure(q.Groups[0], newRedactor(marks))
 	e.settled, e.warned = time.Now().Add(obsoleteAfter), false
 	erased, _ := e.o.Dir.Read(datadir.ErasedFile) // without the file, the erasure is repeated
 	return erased != e.checksum()

@@ -104,7 +104,7 @@ func (m *LocalMember) handleReadEntry(_ context.Context, q *entryRequest) (*entr
 // Otherwise the error lists the response of each peer. This node must not be running.
 func CheckRebuild(ctx context.Context, o *Options, dir *datadir.Dir, id datadir.Identity) error {
 	var nodes []catalog.Node
-	client, err := newRPCClient(&o.Config.Cluster, o.Network)
+	client, err := NewRPCClient(&o.Config.Cluster, o.Network)
 	if err = errors.Join(err, dir.ReadJSON(datadir.NodesFile, &nodes)); err != nil {
 		return err
 	}

@@ -168,7 +168,8 @@ func (m *LocalMember) saveIdentity() error {
 	return m.dir.SetIdentity(id)
 }
 
-func newRPCClient(cfg *config.Cluster, network mesh.Network) (c mesh.RPCClient, err error) {
+// NewRPCClient returns a client with the credentials of a node.
+func NewRPCClient(cfg *config.Cluster, network mesh.Network) (c mesh.RPCClient, err error) {
 	c = mesh.RPCClient{Token: string(cfg.Token), Network: network}
 	if t := &cfg.TLS; t.Cert != "" {
 		c.TLS, err = (&mesh.TLSFiles{Cert: t.Cert, Key: t.Key, CA: t.CA}).TLS()
@@ -178,7 +179,7 @@ func newRPCClient(cfg *config.Cluster, network mesh.Network) (c mesh.RPCClient, 
 
 // listen starts the listener for peer connections and RPCs.
 func (m *LocalMember) listen(name string, answers []mesh.RPCMethod) (err error) {
-	if m.caller, err = newRPCClient(m.cfg, m.network); err != nil {
+	if m.caller, err = NewRPCClient(m.cfg, m.network); err != nil {
 		return err
 	}
 	id := m.id

@@ -7,8 +7,10 @@ import (
 	"net/http"
 	"reflect"
 	"runtime"
+	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/collectors"
@@ -124,6 +126,27 @@ func labelValues(key reflect.Value) (values []string) {
 // Handler serves the metrics of a node in the Prometheus format. At each scrape, it calls the
 // function read to fill in a Sample. Those calls may be concurrent.
 func Handler(version, node string, read func(*Sample), log *slog.Logger) http.Handler {
+	return newHandler(version, node, log, &collector{metrics(), read})
+}
+
+// NewStandbyHandler is like Handler, for a standby. It reports only the fields StandbyLag and
+// DiskFree. lag returns false while the standby has no recovery point.
+func NewStandbyHandler(version, node string, lag func() (time.Duration, bool), freeBytes func() int64, log *slog.Logger) http.Handler {
+	fields := slices.DeleteFunc(metrics(), func(m metric) bool {
+		name := reflect.TypeFor[Sample]().Field(m.field).Name
+		return name != "StandbyLag" && name != "DiskFree"
+	})
+	began := time.Now()
+	return newHandler(version, node, log, &collector{fields, func(s *Sample) {
+		age, hasPoint := lag()
+		if !hasPoint {
+			age = time.Since(began)
+		}
+		s.StandbyLag, s.DiskFree = map[string]uint64{node: uint64(age.Milliseconds())}, uint64(max(0, freeBytes()))
+	}})
+}
+
+func newHandler(version, node string, log *slog.Logger, c *collector) http.Handler {
 	registry := prometheus.NewRegistry()
 	info := prometheus.NewGauge(prometheus.GaugeOpts{
 		Name: prefix + "info", Help: infoHelp,
@@ -131,7 +154,7 @@ func Handler(version, node string, read func(*Sample), log *slog.Logger) http.Ha
 	})
 	info.Set(1)
 	registry.MustRegister(
-		&collector{metrics(), read}, info,
+		c, info,
 		collectors.NewGoCollector(),
 		collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}),
 	)

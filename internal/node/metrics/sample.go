@@ -146,6 +146,7 @@ type Sample struct {
 	ReplicaLagTime       map[string]uint64    `metric:"cluster_replica_lag_seconds" unit:"ms" label:"node" help:"Replication lag of the slowest replica on a peer, measured as the age of the oldest log entry that the replica is missing."`
 	NodeBytes            map[[2]string]uint64 `metric:"cluster_bytes_total" label:"node,direction" help:"Bytes sent to and received from a peer, excluding heartbeats and snapshots."`
 	NodeFrames           uint64               `metric:"cluster_frames_total" help:"Frames sent to peers for replication and routing, excluding heartbeats, snapshots and proxied client connections."`
+	StandbyLag           map[string]uint64    `metric:"standby_lag_seconds" unit:"ms" label:"standby" help:"Age of the recovery point of a standby, before which it has everything that was acknowledged. While no recovery point is known, the time since the node has waited for one."`
 	NodeRoundTrip        map[string]uint64    `metric:"cluster_round_trip_seconds" unit:"us" label:"node" help:"Round-trip time to a peer, including time in the send queue. Measured every five seconds."`
 	NodeSkew             map[string]uint64    `metric:"cluster_clock_skew_seconds" unit:"ms" label:"node" help:"Clock skew between this node and a peer. The measurement error is at most half the round-trip time. Each node timestamps stored messages with its own clock, so skew affects max_age, delays and expiry."`
 

@@ -111,6 +111,8 @@ func (a *alarms) add(code, severity, subject, format string, args ...any) {
 }
 
 func (a *alarms) checkCluster(p *Sources) {
+	a.checkRecovery(p)
+	a.checkStandbys(p)
 	m := p.Store.Member
 	if m.Mesh() == nil {
 		return

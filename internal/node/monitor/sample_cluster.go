@@ -19,6 +19,10 @@ func (m *Monitor) sampleCluster(s *metrics.Sample) {
 	if mesh == nil {
 		return
 	}
+	s.StandbyLag = map[string]uint64{}
+	for _, r := range m.sources.Store.Standbys.ListStandbys() {
+		s.StandbyLag[r.Name] = uint64(r.Lag.Milliseconds())
+	}
 	logs := m.sources.Store.Replicas
 	for _, n := range logs.Nodes() {
 		if mesh.Up(n.Number) {

@@ -51,6 +51,18 @@ type BackupOptions struct {
 // early if ctx is done or w fails. Other errors include ErrBackupRunning, ErrBackupFull,
 // ErrBackupTables, replicas.ErrBehind and replicas.ErrPartial.
 func (s *Storage) Backup(ctx context.Context, w io.Writer, o BackupOptions) error {
+	return s.writeBackup(ctx, w, o, func(m *backup.Manifest) (err error) {
+		if m.Identity = s.Member.ID().Cluster; s.Member.Mesh() != nil {
+			m.Cluster = m.Identity
+		}
+		m.MissingLogs, m.Unconfirmed, err = s.awaitCatchUp(ctx)
+		m.Time = time.Now()
+		return err
+	})
+}
+
+// writeBackup implements Backup. catchUp waits for the data, and describes it in the manifest.
+func (s *Storage) writeBackup(ctx context.Context, w io.Writer, o BackupOptions, catchUp func(*backup.Manifest) error) error {
 	if !s.backup.TryLock() {
 		return ErrBackupRunning
 	}
@@ -59,7 +71,8 @@ func (s *Storage) Backup(ctx context.Context, w io.Writer, o BackupOptions) erro
 	if s.WAL.Full() {
 		return ErrBackupFull
 	}
-	lacks, unconfirmed, err := s.awaitCatchUp(ctx)
+	m := backup.Manifest{DataFormat: datadir.Format, Millrace: o.Version, Node: o.Node}
+	err := catchUp(&m)
 	if errors.Is(err, replicas.ErrPartial) && o.Partial {
 		err = nil
 	}
@@ -83,10 +96,7 @@ func (s *Storage) Backup(ctx context.Context, w io.Writer, o BackupOptions) erro
 	for _, f := range files {
 		i.addText(f.Name, f.Text)
 	}
-	m := backup.Manifest{MissingLogs: lacks, Unconfirmed: unconfirmed, DataFormat: datadir.Format, Millrace: o.Version, Node: o.Node, Time: time.Now().UTC().Truncate(time.Second)}
-	if s.Member.Mesh() != nil {
-		m.Cluster = s.Member.ID().Cluster
-	}
+	m.Time = m.Time.UTC().Truncate(time.Second)
 	err = backup.Write(&contextWriter{ctx, w}, m, i.sources)
 	return errors.Join(err, i.release())
 }

@@ -91,7 +91,7 @@ func TestBackupImageIsConsistent(t *testing.T) {
 		var b bytes.Buffer
 		err = backup.Write(&b, backup.Manifest{DataFormat: datadir.Format}, i.sources)
 		if err = errors.Join(err, i.release()); err == nil {
-			_, err = Restore(&b, dir, nil)
+			_, err = Restore(&b, dir, false, nil)
 		}
 		if err != nil {
 			t.Fatal(err)
@@ -121,7 +121,7 @@ func TestRestoreAfterAnyPowerCut(t *testing.T) {
 	for cut := 1; ; cut++ {
 		disk := faultydisk.New(uint64(cut))
 		disk.CutPower(cut)
-		_, failed := restore(disk, bytes.NewReader(b), "/a/d", nil)
+		_, failed := restore(disk, bytes.NewReader(b), "/a/d", false, nil)
 		for range 4 {
 			found := disk.Crash()
 			d, err := datadir.OpenReadOnly(found, "/a/d")
@@ -179,7 +179,7 @@ func TestFailedRestoreLeavesNoFiles(t *testing.T) {
 	} {
 		disk := faultydisk.New(1)
 		c.spoil(disk)
-		if _, err := restore(disk, bytes.NewReader(c.b), "/d", nil); err == nil || !strings.Contains(err.Error(), c.want) {
+		if _, err := restore(disk, bytes.NewReader(c.b), "/d", false, nil); err == nil || !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%s: %v", name, err)
 		}
 		for _, folder := range []string{"/d", "/d/log", "/d/state"} {

@@ -11,7 +11,6 @@ import (
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/cluster/replicas"
 	"github.com/millrace-mq/millrace/internal/cluster/replog"
-	"github.com/millrace-mq/millrace/internal/platform/vfs"
 	"github.com/millrace-mq/millrace/internal/store/datadir"
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 	"github.com/millrace-mq/millrace/internal/store/wal"
@@ -27,36 +26,47 @@ var ErrIncomplete = errors.New("the data is incomplete")
 // If the node lacks any queues or sessions, Recover returns ErrIncomplete and changes nothing. Set
 // allowIncomplete to recover the node anyway and accept the loss of those queues and sessions.
 func Recover(dir string, allowIncomplete bool) error {
-	folder, err := datadir.OpenReadOnly(vfs.OS{}, dir)
+	d := SystemDisk()
+	folder, err := datadir.OpenReadOnly(d.Log, dir)
 	if err != nil {
 		return err
 	}
 	id, err := folder.Identity()
-	var known wal.ExpectedEnd
-	if err == nil {
-		// Pass 0 as every shard's applied index, so that the log is not compared with the session
-		// store. The store may legitimately be ahead of the local log if its state was copied from
-		// a peer.
-		known, err = expectedLogEnd(folder, func(int) uint64 { return 0 })
+	if state, _ := readStandbyState(folder); state != nil {
+		err = errors.New("the directory belongs to a standby; use `millrace cluster promote`")
 	}
 	if err == nil {
-		// The node's copy of a large password file may be minutes behind the catalog.
-		o := conversionOptions{logEnd: known, allowIncomplete: allowIncomplete, keepAccess: true}
-		err = convertToSingleNode(vfs.OS{}, dir, o, func() error {
-			if err := folder.Upgrade(); err != nil {
-				return err
-			}
-			// Change the identity first. The old peers may still be running, and must no longer
-			// recognize this node.
-			id.Reset()
-			return folder.SetIdentity(id)
-		})
-	}
-	if err == nil {
-		// The new cluster reuses the node numbers, so forget how far the old peers' logs reached.
-		err = errors.Join(folder.Remove(datadir.PeersFile), folder.Remove(datadir.NodesFile))
+		err = recoverDirectory(d, folder, dir, id.Cluster, allowIncomplete)
 	}
 	return errors.Join(err, folder.Close())
+}
+
+// recoverDirectory implements Recover for a directory with the data of the given cluster.
+func recoverDirectory(d *Disk, folder *datadir.Dir, dir, cluster string, allowIncomplete bool) error {
+	// Pass 0 as every shard's applied index, so that the log is not compared with the session
+	// store. The store may legitimately be ahead of the local log if its state was copied from a
+	// peer.
+	known, err := expectedLogEnd(folder, func(int) uint64 { return 0 })
+	if err != nil {
+		return err
+	}
+	// The node's copy of a large password file may be minutes behind the catalog.
+	o := conversionOptions{logEnd: known, allowIncomplete: allowIncomplete, keepAccess: true}
+	err = convertToSingleNode(d, dir, o, func() error {
+		if err := errors.Join(folder.Upgrade(), savePredecessor(folder, predecessor{Cluster: cluster})); err != nil {
+			return err
+		}
+		// Change the identity first. The old peers may still be running, and must no longer
+		// recognize this node.
+		var id datadir.Identity
+		id.Reset()
+		return folder.SetIdentity(id)
+	})
+	if err != nil {
+		return err
+	}
+	// The new cluster reuses the node numbers, so forget how far the old peers' logs reached.
+	return errors.Join(folder.Remove(datadir.PeersFile), folder.Remove(datadir.NodesFile))
 }
 
 // conversionOptions configure convertToSingleNode.
@@ -69,14 +79,14 @@ type conversionOptions struct {
 
 // convertToSingleNode rewrites the data of a cluster member for a single-node cluster. The begin
 // callback runs before the logs are converted. An interrupted conversion can be repeated.
-func convertToSingleNode(fs vfs.FS, dir string, o conversionOptions, begin func() error) error {
-	e, err := openForRecovery(fs, dir, o.logEnd)
+func convertToSingleNode(d *Disk, dir string, o conversionOptions, begin func() error) error {
+	e, err := openForRecovery(d, dir, o.logEnd)
 	if err != nil {
 		return err
 	}
 	all, err := e.survey(o.keepAccess)
 	for i := 0; i < len(o.others) && err == nil && len(e.missing) > 0; i++ {
-		err = e.copyMissing(fs, o.others[i])
+		err = e.copyMissing(d, o.others[i])
 		if err == nil {
 			all, err = e.survey(o.keepAccess)
 		}
@@ -100,13 +110,13 @@ type disasterRecovery struct {
 	missing []replicas.MissingLog
 }
 
-func openForRecovery(fs vfs.FS, dir string, known wal.ExpectedEnd) (*disasterRecovery, error) {
+func openForRecovery(d *Disk, dir string, known wal.ExpectedEnd) (*disasterRecovery, error) {
 	log := slog.New(slog.DiscardHandler)
-	state, err := sessionstore.OpenStore(sessionstore.StoreOptions{Dir: filepath.Join(dir, datadir.State), Log: log})
+	state, err := sessionstore.OpenStore(sessionstore.StoreOptions{FS: d.State, Dir: filepath.Join(dir, datadir.State), Log: log})
 	if err != nil {
 		return nil, err
 	}
-	w, err := wal.Open(wal.Options{FS: fs, Dir: filepath.Join(dir, datadir.Log), Logger: log, ExpectedEnd: known})
+	w, err := wal.Open(wal.Options{FS: d.Log, SegmentSize: d.Segment, Dir: filepath.Join(dir, datadir.Log), Logger: log, ExpectedEnd: known})
 	if err != nil {
 		return nil, errors.Join(err, state.Close())
 	}
@@ -138,8 +148,8 @@ func isShard(group uint64) (shard int, ok bool) {
 }
 
 // copyMissing copies the missing logs that are present in another node's data directory.
-func (d *disasterRecovery) copyMissing(fs vfs.FS, dir string) error {
-	from, err := openForRecovery(fs, dir, wal.ExpectedEnd{})
+func (d *disasterRecovery) copyMissing(disk *Disk, dir string) error {
+	from, err := openForRecovery(disk, dir, wal.ExpectedEnd{})
 	if err != nil {
 		return err
 	}

@@ -25,5 +25,5 @@ func AssignNewIdentity(path string) (old, assigned string, err error) {
 		return "", "", err
 	}
 	old, id.Cluster = id.Cluster, datadir.NewID()
-	return old, id.Cluster, dir.SetIdentity(id)
+	return old, id.Cluster, errors.Join(dir.Remove(datadir.PredecessorFile), dir.SetIdentity(id))
 }

@@ -30,6 +30,8 @@ type reclaimer struct {
 	*Storage
 	log   *slog.Logger
 	clock *clock.Clock
+	// discardDead discards the dead entries of all Raft groups; see replog.Host.DiscardDead.
+	discardDead func() (hasMore bool)
 	// discarded is signaled when a step has made log entries dead.
 	discarded chan struct{}
 	flushes   int64 // of the session store, as last seen by freeTables
@@ -37,10 +39,12 @@ type reclaimer struct {
 
 // startReclaimer starts one goroutine for each step, because each can wait for the space that
 // another one frees. They run until the storage is closed.
-func (s *Storage) startReclaimer(log *slog.Logger, c *clock.Clock) {
-	r := &reclaimer{Storage: s, log: log, clock: c, discarded: make(chan struct{}, 1)}
+func (s *Storage) startReclaimer(log *slog.Logger, c *clock.Clock, discardDead func() bool) {
+	r := &reclaimer{Storage: s, log: log, clock: c, discardDead: discardDead, discarded: make(chan struct{}, 1)}
 	s.healer.running.Go(func() { r.repeat("log", r.discarded, r.freeLog) })
-	s.healer.running.Go(func() { r.repeat("queues", s.Queues.Wasteful(), r.relocate) })
+	if s.Queues != nil {
+		s.healer.running.Go(func() { r.repeat("queues", s.Queues.Wasteful(), r.relocate) })
+	}
 	if s.Sessions != nil {
 		s.healer.running.Go(func() { r.repeat("sessions", nil, r.freeTables) })
 	}
@@ -83,7 +87,7 @@ func (r *reclaimer) repeat(store string, signals <-chan struct{}, step reclaimSt
 
 // freeLog discards the dead entries and snapshots of all Raft groups, and frees their segments.
 func (r *reclaimer) freeLog(_ context.Context, isQuiet bool) (hasMore bool, err error) {
-	hasEntries := r.logs.DiscardDead()
+	hasEntries := r.discardDead()
 	hasSegments, err := r.WAL.FreeDead(isQuiet)
 	return hasEntries || hasSegments, err
 }

@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -12,6 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/platform/vfs"
 	"github.com/millrace-mq/millrace/internal/store/backup"
 	"github.com/millrace-mq/millrace/internal/store/datadir"
+	"github.com/millrace-mq/millrace/internal/store/wal"
 )
 
 // BackupInfo describes a backup.
@@ -48,13 +50,15 @@ func VerifyBackup(r io.Reader, progress func(done, total int64)) (*BackupInfo, e
 // error, the directory is left empty. The progress callback works as in VerifyBackup.
 //
 // The backup of a cluster member is restored as the first node of a new cluster. Raft logs that are
-// missing from that backup are taken from otherBackups, which are backups of other members. Restore
-// returns ErrIncomplete if a log is in none of the backups.
-func Restore(r io.Reader, dir string, progress func(done, total int64), otherBackups ...io.Reader) (*BackupInfo, error) {
-	return restore(vfs.OS{}, r, dir, progress, otherBackups...)
+// missing from that backup are taken from the last arguments, which are backups of other members.
+// Restore returns ErrIncomplete if a log is in none of the backups.
+//
+// The result continues the cluster of the backup, unless isDrill is set; see catalog.Lineage.
+func Restore(first io.Reader, dir string, isDrill bool, progress func(done, total int64), others ...io.Reader) (*BackupInfo, error) {
+	return restore(vfs.OS{}, first, dir, isDrill, progress, others...)
 }
 
-func restore(fs vfs.FS, first io.Reader, dir string, progress func(done, total int64), others ...io.Reader) (*BackupInfo, error) {
+func restore(fs vfs.FS, first io.Reader, dir string, isDrill bool, progress func(done, total int64), others ...io.Reader) (*BackupInfo, error) {
 	folder, err := datadir.BeginRestore(fs, dir)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", dir, err)
@@ -76,6 +80,9 @@ func restore(fs vfs.FS, first io.Reader, dir string, progress func(done, total i
 		if err == nil {
 			err = t.sync()
 		}
+		if err == nil && now.IsOfStandby {
+			err = finishMirror(&Disk{Log: fs}, t.dir, wal.ExpectedEnd{}, false, func() error { return nil })
+		}
 		if i == 0 {
 			m = now
 		} else if err == nil && (m.Cluster == "" || now.Cluster != m.Cluster) {
@@ -86,7 +93,10 @@ func restore(fs vfs.FS, first io.Reader, dir string, progress func(done, total i
 		}
 	}
 	if err == nil && m.Cluster != "" {
-		err = mergeBackups(fs, folder, targets)
+		err = mergeBackups(fs, folder, targets, m.IsOfStandby)
+	}
+	if err == nil {
+		err = savePredecessor(folder, predecessor{Cluster: cmp.Or(m.Identity, m.Cluster), IsDrill: isDrill})
 	}
 	if err == nil {
 		err = folder.FinishRestore()
@@ -98,13 +108,13 @@ func restore(fs vfs.FS, first io.Reader, dir string, progress func(done, total i
 }
 
 // mergeBackups merges the restored data of several cluster members into the first target's
-// directory, as a single-node cluster.
-func mergeBackups(fs vfs.FS, folder *datadir.Dir, targets []*restoreTarget) error {
+// directory, as a single-node cluster. The logs that a standby lacks are newer than its backup.
+func mergeBackups(fs vfs.FS, folder *datadir.Dir, targets []*restoreTarget, isOfStandby bool) error {
 	var others []string
 	for _, t := range targets[1:] {
 		others = append(others, t.dir)
 	}
-	return convertToSingleNode(fs, targets[0].dir, conversionOptions{others: others}, folder.Upgrade)
+	return convertToSingleNode(&Disk{Log: fs}, targets[0].dir, conversionOptions{others: others, allowIncomplete: isOfStandby}, folder.Upgrade)
 }
 
 // restoreTarget writes the files of a backup to a directory. If fs is nil, it discards them.

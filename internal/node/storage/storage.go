@@ -16,6 +16,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/cluster/replicas"
 	"github.com/millrace-mq/millrace/internal/cluster/replog"
+	"github.com/millrace-mq/millrace/internal/cluster/standby"
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/node/membership"
 	"github.com/millrace-mq/millrace/internal/platform/vfs"
@@ -68,7 +69,8 @@ type Storage struct {
 	Member   *membership.LocalMember
 	Replicas *replicas.Controller
 	Queues   *queues.Set
-	Sessions *Sessions // nil if sessions are not durable
+	Sessions *Sessions         // nil if sessions are not durable
+	Standbys *standby.Supplier // nil on a standalone node
 
 	identity datadir.Identity // does not change after Open
 	ballast  *datadir.Ballast
@@ -87,7 +89,7 @@ type Storage struct {
 	fatal context.Context
 	fail  context.CancelCauseFunc
 
-	clustered bool // cluster.address is set
+	clustered bool // cluster.address is set, and the node is no standby
 	healer    healer
 	room      roomMeter
 }
@@ -105,14 +107,10 @@ func Open(ctx context.Context, o *Options) (*Storage, error) {
 // open implements Open. hasForeignContact is for resetIfUnused.
 func open(ctx context.Context, o *Options, hasForeignContact bool) (*Storage, error) {
 	cfg, log := o.Config, o.Log
-	s := &Storage{fs: o.Disk.Log, root: cfg.Node.DataDir, clustered: cfg.Cluster.Address != ""}
-	s.healer.ctx, s.healer.stop = context.WithCancel(context.Background())
-	s.fatal, s.fail = context.WithCancelCause(context.Background())
-	if err := s.openFiles(ctx, o, hasForeignContact); err != nil {
-		s.fail(err)
-		return nil, errors.Join(fmt.Errorf("node.data_dir: %w", WithRecoveryHint(err)), s.Close())
+	s, err := openDirectory(ctx, o, hasForeignContact)
+	if err != nil {
+		return nil, err
 	}
-	var err error
 	o.OnDamage = s.fail
 	if s.Member, err = membership.Open(ctx, &o.Options, s.Dir, s.identity, s.WAL); err != nil {
 		return nil, errors.Join(err, s.Close())
@@ -126,19 +124,37 @@ func open(ctx context.Context, o *Options, hasForeignContact bool) (*Storage, er
 		s.fail(err)
 		return nil, errors.Join(err, s.Close())
 	}
+	s.keepBallast(log)
+	s.watchFailures()
+	s.startReclaimer(log, o.Clock, s.logs.DiscardDead)
+	s.keepSavingCapacity(log, o.Clock)
+	if settings := cfg.Storage; settings.ScrubInterval > 0 {
+		s.healer.running.Go(func() { s.keepScrubbing(log, settings) })
+	}
+	return s, nil
+}
+
+// openDirectory returns a Storage whose files are open.
+func openDirectory(ctx context.Context, o *Options, hasForeignContact bool) (*Storage, error) {
+	cluster := &o.Config.Cluster
+	s := &Storage{fs: o.Disk.Log, root: o.Config.Node.DataDir, clustered: cluster.Address != "" && !cluster.Standby}
+	s.healer.ctx, s.healer.stop = context.WithCancel(context.Background())
+	s.fatal, s.fail = context.WithCancelCause(context.Background())
+	if err := s.openFiles(ctx, o, hasForeignContact); err != nil {
+		s.fail(err)
+		return nil, errors.Join(fmt.Errorf("node.data_dir: %w", WithRecoveryHint(err)), s.Close())
+	}
+	return s, nil
+}
+
+// keepBallast reserves the ballast whenever the disk has room for it.
+func (s *Storage) keepBallast(log *slog.Logger) {
 	s.WAL.OnSpaceAvailable(func() {
 		go s.reserveBallast(log) // exits after one attempt
 	})
 	if !s.WAL.Full() {
 		s.reserveBallast(log)
 	}
-	s.watchFailures()
-	s.startReclaimer(log, o.Clock)
-	s.keepSavingCapacity(log, o.Clock)
-	if settings := cfg.Storage; settings.ScrubInterval > 0 {
-		s.healer.running.Go(func() { s.keepScrubbing(log, settings) })
-	}
-	return s, nil
 }
 
 // openFiles opens the data directory, the session store and the write-ahead log. The log is opened
@@ -177,6 +193,9 @@ func (s *Storage) openFiles(ctx context.Context, o *Options, hasForeignContact b
 	if err := s.resetIfUnused(o, so, hasForeignContact); err != nil {
 		return err
 	}
+	if err := s.checkRole(cfg.Cluster.Standby); err != nil {
+		return err
+	}
 	applied := func(int) uint64 { return 0 }
 	if cfg.Sessions.Durable || cfg.Presence.Enabled {
 		if int64(space.Free) < s.minFree {
@@ -189,7 +208,9 @@ func (s *Storage) openFiles(ctx context.Context, o *Options, hasForeignContact b
 			return err
 		}
 		s.Sessions = &Sessions{Tables: tables, StatusesOnly: !cfg.Sessions.Durable}
-		applied = func(shard int) uint64 { return tables.Machine(shard).Index() }
+		if !cfg.Cluster.Standby { // a standby's tables are ahead of its log after each snapshot
+			applied = func(shard int) uint64 { return tables.Machine(shard).Index() }
+		}
 	}
 	known, err := expectedLogEnd(s.Dir, applied)
 	if err != nil {
@@ -283,7 +304,11 @@ func (s *Storage) openLogs(ctx context.Context, o *Options) error {
 	}
 	s.time = startClockWriter(o.Clock, s.Dir, o.Log)
 	s.Member.Serve(s.Replicas)
-	return s.Sessions.awaitLeaders(ctx, o.Log, s.WAL)
+	if err := s.Sessions.awaitLeaders(ctx, o.Log, s.WAL); err != nil {
+		return err
+	}
+	s.serveStandbys(o)
+	return s.recordPredecessor(ctx, o.Clock)
 }
 
 // Owners returns the component that tracks which node owns each session shard. It returns nil if

@@ -42,6 +42,10 @@ type Manifest struct {
 	MissingLogs int    `json:"lacks,omitempty"`
 	// Unconfirmed is the number of logs that had no quorum, and may lack their latest writes.
 	Unconfirmed int `json:"unconfirmed,omitempty"`
+	// Identity is like Cluster, but is also set for a standalone node. Older backups lack it.
+	Identity string `json:"identity,omitempty"`
+	// IsOfStandby is set if the logs are those of a standby. Time is then its recovery point.
+	IsOfStandby bool `json:"is_of_standby,omitempty"`
 }
 
 // ManifestEntry describes one file in the archive.

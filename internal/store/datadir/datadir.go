@@ -28,6 +28,11 @@ const (
 
 	// PeersFile records the last known log position of each peer.
 	PeersFile = "PEERS"
+	// StandbyFile marks the directory of a standby, and holds its recovery point.
+	StandbyFile = "STANDBY"
+	// PredecessorFile names the cluster that a restored or promoted directory continues, until the
+	// catalog has that.
+	PredecessorFile = "PREDECESSOR"
 	// UnsentFile lists peer nodes. For each of them, this node may be holding messages in memory
 	// that have not been delivered to the peer's clients.
 	UnsentFile = "UNSENT"

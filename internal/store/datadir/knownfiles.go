@@ -24,6 +24,8 @@ var Contents = []KnownFile{
 	{IdentityFile, "cluster ID, node number and data directory ID", false},
 	{NodesFile, "last known list of cluster members", false},
 	{PeersFile, "last known log position of each peer", false},
+	{StandbyFile, "marker of a [standby](../high-availability/disaster-recovery.md), with its recovery point", false},
+	{PredecessorFile, "ID of the cluster that a restored or promoted node continues, until its first start", false},
 	{UsageFile, "traffic counters of tenants", false},
 	{TimelineFile, "the node's part of the [timeline](monitoring.md#timeline), as JSON", false},
 	{TimelineReserveFile, "disk space for the newest timeline events if the node stops on a full disk", false},

@@ -239,3 +239,17 @@ func (r *recordDecoder) packetID() uint16 {
 	r.Check(n > 0)
 	return uint16(n)
 }
+
+// KeepOutbox returns a copy of a proposal that removes no message from the outbox.
+func KeepOutbox(proposal []byte) ([]byte, error) {
+	commands, err := parse(proposal)
+	kept := []byte{commandVersion}
+	var c command
+	for ok := err == nil; ok; {
+		var raw []byte
+		if raw, ok, err = commands.next(&c); ok && c.op != opSent {
+			kept = append(kept, raw...)
+		}
+	}
+	return kept, err
+}

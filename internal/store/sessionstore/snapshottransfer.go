@@ -145,10 +145,22 @@ const importTable = 16 << 20
 // because the stream can come from a peer connection that stalls for a minute. Import must return
 // before Close is called.
 func (s *Store) Import(shard int, from io.Reader) error {
+	return s.importShard(&snapshotImport{store: s, shard: byte(shard)}, from)
+}
+
+// Replace is like Import, but also accepts a snapshot that is older or belongs to another log. The
+// shard's log must not be applied concurrently.
+func (s *Store) Replace(shard int, from io.Reader) error {
+	if err := s.WriteShard(shard); err != nil {
+		return err
+	}
+	return s.importShard(&snapshotImport{store: s, shard: byte(shard), isForced: true}, from)
+}
+
+func (s *Store) importShard(w *snapshotImport, from io.Reader) error {
 	if err := s.Err(); err != nil {
 		return err
 	}
-	w := &snapshotImport{store: s, shard: byte(shard)}
 	err := s.writeFailure.errOf(flushes) // the import would take the space that the flush needs
 	if err == nil && s.isDiskFull.Load() {
 		err = w.openBase()
@@ -164,7 +176,7 @@ func (s *Store) Import(shard int, from io.Reader) error {
 	}
 	w.remove()
 	if err != nil {
-		return fmt.Errorf("session store: failed to import a snapshot of shard %d: %w", shard, err)
+		return fmt.Errorf("session store: failed to import a snapshot of shard %d: %w", w.shard, err)
 	}
 	return nil
 }
@@ -174,6 +186,8 @@ type snapshotImport struct {
 	store *Store
 	shard byte
 	index uint64 // log index of the snapshot
+
+	isForced bool // see Store.Replace
 
 	sum   hash.Hash32
 	key   []byte // key of the previous record
@@ -265,6 +279,12 @@ func (i *snapshotImport) read(from *bufio.Reader) error {
 	if _, err := from.ReadByte(); !errors.Is(err, io.EOF) {
 		return errors.Join(errContents, err)
 	}
+	// An empty shard has no keys.
+	if i.isForced && i.key == nil && i.store.Durable(int(i.shard)) > 0 {
+		if err := i.set(keyOf(int(i.shard), kindApplied), make([]byte, 16)); err != nil {
+			return err
+		}
+	}
 	if i.base != nil {
 		if err := i.deleteBaseBefore(nil); err != nil {
 			return err
@@ -350,7 +370,7 @@ func (i *snapshotImport) ingest() error {
 	s.write.lock()
 	defer s.write.unlock()
 	m := s.machines[i.shard]
-	if err := s.Err(); err != nil || i.index <= m.written {
+	if err := s.Err(); err != nil || i.index <= m.written && (!i.isForced || len(i.names) == 0) {
 		return err
 	}
 	span := pebble.KeyRange{Start: []byte{i.shard}, End: []byte{i.shard + 1}}
@@ -378,6 +398,11 @@ func (i *snapshotImport) ingest() error {
 	if err := m.load(); err != nil {
 		s.fail(err) // the machine's reference counts are no longer reliable
 		return err
+	}
+	if i.isForced {
+		m.applied.Lock()
+		m.index, m.applied.index = m.written, m.written
+		m.applied.Unlock()
 	}
 	s.flushed[i.shard].Store(m.written)
 	return nil

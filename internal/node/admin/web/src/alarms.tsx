@@ -27,7 +27,7 @@ export function alarmLink(a: Pick<Alarm, 'code' | 'subject'>): string | undefine
   if (a.subject?.startsWith('$') && a.code === 'messages_lost') return href(['explain'])
   if (queueAlarm.test(a.code)) return href(['queues', a.subject!, ...(a.code === 'dead_letters' ? ['letters'] : [])])
   if (clientAlarm.test(a.code)) return a.subject ? href(['clients', a.subject]) : href(['explain'])
-  if (['node_down', 'node_lagging', 'no_quorum'].includes(a.code) || (a.code === 'disk_full' && a.subject)) return href(['cluster'])
+  if (['node_down', 'node_lagging', 'no_quorum', 'standby_behind'].includes(a.code) || (a.code === 'disk_full' && a.subject)) return href(['cluster'])
   return undefined
 }
 

@@ -14,6 +14,14 @@ interface Cluster {
   fault_tolerance?: { nodes: number; zones: number; limited_by: string }
   fault_tolerance_error?: string
   nodes: Node[]
+  standbys?: Standby[]
+}
+
+interface Standby {
+  name: string
+  up: boolean
+  lag_seconds?: number
+  disk_full?: boolean
 }
 
 interface Node {
@@ -94,6 +102,36 @@ export function ClusterView() {
           ]}
         />
       )}
+      {data?.standbys && <Standbys list={data.standbys} />}
+    </>
+  )
+}
+
+/** The lag in seconds from which the nodes raise the alarm standby_behind. */
+const maxLag = 30
+
+function Standbys({ list }: { list: Standby[] }) {
+  const hasRole = useHasRole()
+  const remove = (s: Standby) => (
+    <DialogButton
+      label="Remove…" title={`Remove standby ${s.name}`} verb="Remove standby" typed={s.name} danger
+      run={async () => { await callApi('DELETE', pathOf('cluster', 'standbys', s.name)); return `Standby ${s.name} removed from the cluster.` }}
+    >
+      <p>The standby gets no more data. To add it again, start it with an empty data directory.</p>
+    </DialogButton>
+  )
+  return (
+    <>
+      <h2>Standbys</h2>
+      <Table
+        label="Standbys" rows={list} id={(s) => s.name} empty="No standbys."
+        columns={[
+          { head: 'Standby', cell: (s) => s.name },
+          { head: 'State', cell: (s) => (!s.up ? <span class="bad">down</span> : s.disk_full ? <span class="bad">disk full</span> : 'up') },
+          { head: 'Recovery point', cell: (s) => (s.lag_seconds === undefined ? <span class="warn">none yet</span> : <span class={s.lag_seconds < maxLag ? undefined : 'bad'}>{s.lag_seconds.toFixed(1)} s ago</span>) },
+          ...(hasRole('admin') ? [{ head: 'Actions', cell: remove }] : []),
+        ]}
+      />
     </>
   )
 }
