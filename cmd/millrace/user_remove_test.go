@@ -2,8 +2,12 @@ package main
 
 import (
 	"bytes"
+	"errors"
 	"strings"
 	"testing"
+
+	"github.com/millrace-mq/millrace/internal/transport/client"
+	"github.com/millrace-mq/millrace/mqtt"
 )
 
 // The messages of a removed user wait in a session, a backlog and a queue until they are purged.
@@ -31,7 +35,14 @@ func TestUserRemoveCountsAndPurges(t *testing.T) {
 	expect("", "queue create jobs --record-publisher true --partitions 1"+at)
 	receivers := map[string]string{"session": "readings", "member": "$share/g/readings", "consumer": "$queue/jobs"}
 	for id, filter := range receivers {
-		subscribe(id, filter, "--for 300ms")
+		// "sub --for" could end before a slow login has finished.
+		c, err := client.Dial(t.Context(), client.Options{URL: b.url, Version: mqtt.V311, ClientID: id, Username: "backend", Password: []byte("sesame")})
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := errors.Join(c.SubscribeTo(t.Context(), 1, filter), c.Disconnect(nil)); err != nil {
+			t.Fatal(err)
+		}
 	}
 	for _, name := range []string{"stolen", "a,b", "retired"} {
 		expect("", "pub"+as+name+" readings from-"+name)

@@ -324,15 +324,38 @@ func TestPeek(t *testing.T) {
 }
 
 // threeNodes reports a cluster of three nodes, of which only one is up.
-type threeNodes struct{ replicas.ReplicatedLogs }
+type threeNodes struct {
+	replicas.ReplicatedLogs
+	host *replog.Host
+}
 
 func (threeNodes) Nodes() int { return 3 }
+
+func (n threeNodes) Open(group uint64, m replog.StateMachine, r replicas.ReplicationSettings, at *catalog.Placement) (replicas.ReplicatedLog, error) {
+	l, err := n.ReplicatedLogs.Open(group, m, r, at)
+	if err != nil {
+		return nil, err
+	}
+	replica := clusterReplica{l, n.host.Group(group)}
+	return replica, replica.Set(r, at)
+}
+
+// clusterReplica applies MinInSync, which a standalone node ignores.
+type clusterReplica struct {
+	replicas.ReplicatedLog
+	group *replog.Group
+}
+
+func (c clusterReplica) Set(r replicas.ReplicationSettings, _ *catalog.Placement) error {
+	c.group.SetSettings(replog.GroupSettings{Mode: r.Mode, MinInSync: r.MinInSync})
+	return nil
+}
 
 // A queue that needs more replicas than are available rejects messages, but it does not prevent
 // startup and can be altered.
 func TestQueueWithTooFewReplicasRejectsPublishes(t *testing.T) {
 	r := newRig(t, nil)
-	r.wrap = func(l replicas.ReplicatedLogs) replicas.ReplicatedLogs { return threeNodes{l} }
+	r.wrap = func(l replicas.ReplicatedLogs) replicas.ReplicatedLogs { return threeNodes{l, r.host} }
 	r.restart()
 	s := catalog.DefaultSettings()
 	s.ReplicationFactor, s.MinISR = 3, 2

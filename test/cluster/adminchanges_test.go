@@ -57,6 +57,7 @@ var adminChecks = []adminCheck{
 	{"placement", (*adminRig).checkPlacement, true, []string{
 		"POST cluster/transfer", "POST cluster/rebalance", "PUT cluster/nodes/{node}/drain", "DELETE cluster/nodes/{node}/drain",
 	}},
+	{"standbys", (*adminRig).checkStandbyRemoval, true, []string{"DELETE cluster/standbys/{standby}"}},
 	{"removal", (*adminRig).checkRemoval, true, []string{"DELETE cluster/nodes/{node}"}},
 	{"repair", (*adminRig).checkRepair, true, []string{"POST cluster/repair"}},
 }
@@ -504,6 +505,17 @@ func (r *adminRig) expectNodes(want int) {
 	r.t.Helper()
 	if got := decodeAs[admin.Cluster](r, r.read("cluster")).Nodes; len(got) != want {
 		r.t.Errorf("got the nodes %+v, want %d", got, want)
+	}
+}
+
+func (r *adminRig) checkStandbyRemoval() {
+	tier.SkipInGate(r.t, "copies a cluster over slow links")
+	standby, _ := r.c.addStandby(r.t, "far")
+	r.await("cluster", `"name":"far"`)
+	standby.Kill()
+	r.change("DELETE cluster/standbys/far", "")
+	if got := decodeAs[admin.Cluster](r, r.read("cluster")).Standbys; len(got) > 0 {
+		r.t.Errorf("the other node still has the standbys %+v", got)
 	}
 }
 

@@ -57,7 +57,7 @@ var plantedFaults = []plantedFault{
 		}
 		rights, err := c.review(`},
 	{"space: logs are only trimmed by new writes", "internal/node/storage/reclaim.go",
-		"hasEntries := r.logs.DiscardDead()", "hasEntries := false"},
+		"hasEntries := r.discardDead()", "hasEntries := false"},
 	{"space: tables are only compacted by new writes", "internal/store/sessionstore/compact.go",
 		"shards := s.listWasteful(isFull); len(shards) > 0", "shards := s.listWasteful(isFull); len(shards) < 0"},
 	{"space: a pending message keeps all later ones", "internal/queues/relocate.go",

@@ -18,7 +18,7 @@ var wireErrors = [...]error{
 	replog.ErrUnknown, replog.ErrNotLeader, replog.ErrBusy, replog.ErrFull, replog.ErrTooFewInSync, replog.ErrTooLarge, replog.ErrStopped,
 	partition.ErrFull, partition.ErrFilter, partition.ErrNoGroup, partition.ErrTooManyGroups, partition.ErrMalformed, partition.ErrUnknown, partition.ErrTooLarge,
 	catalog.ErrExists, catalog.ErrNotFound, catalog.ErrPartitions, catalog.ErrTooMany, catalog.ErrName, catalog.ErrReplicas, catalog.ErrCommand, partition.ErrGroupInUse, catalog.ErrNoNode, catalog.ErrLastNode, catalog.ErrTooManyMade,
-	catalog.ErrOutdated, catalog.ErrNodeTooOld, catalog.ErrDrained, catalog.ErrNoReplica, catalog.ErrNoPartition, catalog.ErrTooManyBacklogs, catalog.ErrDeclared,
+	catalog.ErrOutdated, catalog.ErrNodeTooOld, catalog.ErrDrained, catalog.ErrNoReplica, catalog.ErrNoPartition, catalog.ErrTooManyBacklogs, catalog.ErrDeclared, catalog.ErrStandbyName,
 }
 
 // baseWireErrors is the number of wireErrors that every supported version knows. An error with a

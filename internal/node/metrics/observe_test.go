@@ -56,7 +56,7 @@ func TestLabelsAreBounded(t *testing.T) {
 		if reason := m.check(); reason != "" {
 			t.Errorf("%s: %s", m.name, reason)
 		}
-		if m.values == nil && !slices.Contains([]string{"", "listener", "queue", "queue,group", "group", "node", "node,direction", "quota,limit", "connector", "source", "tenant", "tenant,direction", "code,severity,subject"}, m.label) {
+		if m.values == nil && !slices.Contains([]string{"", "listener", "queue", "queue,group", "group", "node", "standby", "node,direction", "quota,limit", "connector", "source", "tenant", "tenant,direction", "code,severity,subject"}, m.label) {
 			t.Errorf("%s: label %s has values without a bound", m.name, m.label)
 		}
 		if names[m.name] {

@@ -25,7 +25,7 @@ var Contents = []KnownFile{
 	{NodesFile, "last known list of cluster members", false},
 	{PeersFile, "last known log position of each peer", false},
 	{StandbyFile, "marker of a [standby](../high-availability/disaster-recovery.md), with its recovery point", false},
-	{PredecessorFile, "ID of the cluster that a restored or promoted node continues, until its first start", false},
+	{PredecessorFile, "ID of the cluster that a restored or promoted node continues, until its first start", true},
 	{UsageFile, "traffic counters of tenants", false},
 	{TimelineFile, "the node's part of the [timeline](monitoring.md#timeline), as JSON", false},
 	{TimelineReserveFile, "disk space for the newest timeline events if the node stops on a full disk", false},
