@@ -32,7 +32,7 @@ With -o json, each command prints one JSON object per line.`,
 		Args:    argRange(0, 0),
 		RunE:    func(c *cobra.Command, _ []string) error { return c.Help() },
 	}
-	c.AddCommand(clientListCommand(), clientShowCommand(), clientDisconnectCommand(), clientPurgeCommand(), clientBanCommand(), clientUnbanCommand(), clientBansCommand())
+	c.AddCommand(clientListCommand(), clientShowCommand(), clientDisconnectCommand(), clientPurgeCommand(), clientMessagesCommand(), clientCancelCommand(), clientBanCommand(), clientUnbanCommand(), clientBansCommand())
 	return c
 }
 

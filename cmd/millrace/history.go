@@ -174,9 +174,10 @@ func retainedCommand() *cobra.Command {
 	var at pastTimeFlag
 	c := &cobra.Command{
 		Use: "retained [FILTER]", Short: "List current or past retained messages", Args: argRange(0, 1),
-		Long: `List the retained messages that match a topic filter, sorted by topic. The default filter is #,
-which omits tenants and topics that begin with $. Use --at to see the retained messages at an
-earlier time. See docs/messaging/history.md for details.
+		Long: `List the retained messages that match a topic filter, with their times and payloads. The default
+filter is #, which omits tenants and topics that begin with $. The list is sorted by topic, in parts
+of 16 MiB. Use --at to see the retained messages at an earlier time; that list is limited to 16 MiB.
+See docs/messaging/history.md for details.
 
 Specify a time as ` + timeFlagHelp + `.`,
 		Example: `  millrace retained 'lights/#'
@@ -185,7 +186,11 @@ Specify a time as ` + timeFlagHelp + `.`,
 	c.Flags().Var(&at, "at", "show the retained messages as of this time")
 	return q.bindWithTenant(c, func(args []string) error {
 		filter := cmp.Or(cmp.Or(args...), q.tenant.Filter("#"))
-		if err := q.retainedAt(filter, &at); err != nil {
+		list := q.printRetained
+		if !at.IsZero() {
+			list = func(filter string) error { return q.retainedAt(filter, &at) }
+		}
+		if err := list(filter); err != nil {
 			return err
 		}
 		return q.reportOmittedTenants("/api/v1/retained/messages", filter, q.printed > 0)
@@ -264,10 +269,7 @@ func (a *adminCommand) printMessages(list []admin.PastMessage) error {
 	for i := range list {
 		m := new(list[i])
 		m.Topic, m.Client = a.localName(m.Topic), a.localName(m.Client)
-		payload := string(m.PayloadBase64)
-		if m.Payload != nil {
-			payload = *m.Payload
-		}
+		payload := payloadText(m.Payload, m.PayloadBase64)
 		if m.Sparkplug != nil {
 			payload = m.Sparkplug.String()
 		}

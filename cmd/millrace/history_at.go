@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"net/http"
@@ -78,13 +79,38 @@ func (a *adminCommand) printLast(filter string, t *admin.PastTopic) error {
 	return a.printMessages(page.Items)
 }
 
-// retainedAt prints the retained messages that match filter. If the time flag is set, it prints the
-// messages that were retained at that time.
-func (a *adminCommand) retainedAt(filter string, at *pastTimeFlag) error {
-	v := url.Values{"filter": {filter}}
-	if !at.IsZero() {
-		v.Set("at", at.String())
+// printRetained prints the current retained messages that match filter. The node returns them
+// unsorted, and there can be millions, so it sorts only as many as it may buffer.
+func (a *adminCommand) printRetained(filter string) error {
+	const maxBuffered = 16 << 20
+	var buffered []admin.PastMessage
+	size := 0
+	flush := func() error {
+		slices.SortFunc(buffered, func(a, b admin.PastMessage) int { return strings.Compare(a.Topic, b.Topic) })
+		err := a.printMessages(buffered)
+		buffered, size = buffered[:0], 0
+		return err
 	}
+	v := url.Values{"filter": {filter}, "limit": {"1000"}, "payloads": {"true"}}
+	err := eachPage(a.ctx, &a.adminFlags, "/api/v1/retained/messages", "after", v, func(page []admin.RetainedMessage) (bool, error) {
+		for _, m := range page {
+			size += len(m.Topic) + len(payloadText(m.Payload, m.PayloadBase64))
+			buffered = append(buffered, admin.PastMessage{
+				Time: m.Time, Topic: m.Topic, QoS: m.QoS, Retain: true, Expires: m.Expires,
+				Payload: m.Payload, PayloadBase64: m.PayloadBase64, Properties: m.Properties,
+			})
+		}
+		if size <= maxBuffered {
+			return true, nil
+		}
+		return true, flush()
+	})
+	return cmp.Or(err, flush())
+}
+
+// retainedAt prints the messages that match filter and were retained at the given time.
+func (a *adminCommand) retainedAt(filter string, at *pastTimeFlag) error {
+	v := url.Values{"filter": {filter}, "at": {at.String()}}
 	var list admin.RetainedAt
 	err := a.call(a.ctx, http.MethodGet, "/api/v1/history/retained?"+v.Encode(), nil, &list)
 	for i := 0; i < len(list.Items) && err == nil; i++ {

@@ -3,6 +3,7 @@ package main
 import (
 	"fmt"
 	"net/http"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -28,14 +29,22 @@ all nodes of a cluster, which store only its hash. These commands require the ad
 
 func keyCreateCommand() *cobra.Command {
 	var q adminCommand
-	var role, tenant string
+	var role, tenant, user string
+	var groups []string
 	var lifetime time.Duration
 	var c *cobra.Command
 	c = q.bind(&cobra.Command{
 		Use: "create KEY", Short: "Create an API key and print its token", Args: argRange(1, 1),
-		Example: "  millrace key create deploy --role operator --for 90d > deploy.token",
+		Long: `Create an API key. With --user, the key publishes and reads as that user does over MQTT, and can do
+nothing else. With the role provisioner, it only manages the users of its groups and its tenant.`,
+		Example: `  millrace key create deploy --role operator --for 90d > deploy.token
+  millrace key create portal --user backend
+  millrace key create factory --role provisioner --group chargers`,
 	}, func(args []string) error {
-		request := admin.NewAPIKey{Role: role, Tenant: admin.TenantField(tenant), Duration: formatLifetime(c, lifetime)}
+		if user != "" && !c.Flags().Changed("role") {
+			role = "user"
+		}
+		request := admin.NewAPIKey{Role: role, User: user, Groups: groups, Tenant: admin.TenantField(tenant), Duration: formatLifetime(c, lifetime)}
 		var k admin.APIKey
 		if err := q.call(q.ctx, http.MethodPost, admin.PathOf(keysPath, args[0]), request, &k); err != nil {
 			return err
@@ -45,7 +54,9 @@ func keyCreateCommand() *cobra.Command {
 		}
 		return q.printResult(k, "%s", k.Token)
 	})
-	c.Flags().StringVar(&role, "role", "viewer", "the key's `role`: viewer, operator or admin")
+	c.Flags().StringVar(&role, "role", "viewer", "the key's `role`: viewer, operator, admin, user or provisioner")
+	c.Flags().StringVar(&user, "user", "", "act as the user with this `name`; implies --role user")
+	c.Flags().StringArrayVar(&groups, "group", nil, "a `group` whose users a provisioner manages (repeatable)")
 	c.Flags().StringVar(&tenant, "tenant", "", "limit the key to the clients, topics and queues of this `tenant`")
 	durationVar(c.Flags(), &lifetime, "for", "", 0, "let the key expire after this duration (default: never)")
 	return c
@@ -56,8 +67,8 @@ func keyListCommand() *cobra.Command {
 	return q.bind(&cobra.Command{
 		Use: "list", Aliases: []string{"ls"}, Short: "List the API keys", Args: argRange(0, 0), Example: "  millrace key list",
 	}, func([]string) error {
-		return printList(&q, keysPath, nil, 0, newTextTable(q.out, "NAME", "ROLE", "CREATED", "BY", "EXPIRES", "TENANT"), func(k *admin.APIKey) []string {
-			return []string{k.Name, k.Role, formatLocalDate(k.Created, "-"), printable(k.By), formatLocalDate(k.Expires, "never"), k.Tenant}
+		return printList(&q, keysPath, nil, 0, newTextTable(q.out, "NAME", "ROLE", "CREATED", "BY", "EXPIRES", "TENANT", "USER OR GROUPS"), func(k *admin.APIKey) []string {
+			return []string{k.Name, k.Role, formatLocalDate(k.Created, "-"), printable(k.By), formatLocalDate(k.Expires, "never"), k.Tenant, printable(k.User + strings.Join(k.Groups, ","))}
 		})
 	})
 }

@@ -95,7 +95,7 @@ To get started, run each of these commands in its own terminal:
 	root.CompletionOptions.HiddenDefaultCmd = true
 	root.SetFlagErrorFunc(describeFlagError)
 	root.AddCommand(accessCommand(), alarmCommand(), auditCommand(), timelineCommand(), clientCommand(), keyCommand(), statusCommand(), backupCommand(), benchCommand(), clusterCommand(), configCommand(), dataCommand(), demoCommand(), diskCommand(), explainCommand(), firstUserCommand(), historyCommand(), importCommand(), kubernetesCommand(), pubCommand(), queueCommand(), connectorCommand(), reloadCommand(),
-		restoreCommand(), retainedCommand(), serveCommand(), subCommand(), tenantCommand(), groupCommand(), topCommand(), traceCommand(), userCommand(), verifyCommand(), versionCommand())
+		requestCommand(), restoreCommand(), retainedCommand(), serveCommand(), subCommand(), tenantCommand(), groupCommand(), topCommand(), traceCommand(), userCommand(), verifyCommand(), versionCommand())
 	return root
 }
 

@@ -51,7 +51,7 @@ With -o json, each command prints one JSON object per line.`,
 	}
 	c.AddCommand(
 		queueCreateCommand(), queueSetCommand(), queueListCommand(), queueShowCommand(), queueDeleteCommand(), queuePurgeCommand(),
-		queuePauseCommand(true), queuePauseCommand(false), queuePublishCommand(), queuePeekCommand(),
+		queuePauseCommand(true), queuePauseCommand(false), queuePublishCommand(), queueCancelCommand(), queuePeekCommand(),
 		queueGroupsCommand(), queueSeekCommand(), queueRedriveCommand(), queueDiscardCommand(),
 	)
 	return c

@@ -7,6 +7,7 @@ import (
 	"net/http"
 	"net/url"
 	"os"
+	"strconv"
 	"strings"
 	"time"
 
@@ -35,12 +36,12 @@ offset. To publish many messages, "millrace pub" is faster.`,
 	f.StringVar(&m.Levels, "levels", "", "topic `levels` to append to the queue name, such as eu/paris")
 	f.StringVar(&m.PartitionKey, "key", "", "partition `key`; messages with the same key go to the same partition, in order")
 	f.StringVar(&m.DedupID, "dedup-id", "", "deduplication `ID`; messages with the same ID are stored only once within the queue's dedup_window")
-	f.StringVar(&m.Delay, "delay", "", "delay delivery by this `duration`, such as 5s or 2h")
+	f.StringVar(&m.Delay, "delay", "", "delay delivery by this `duration`, such as 5s, or until a time, such as 2027-03-01T06:00:00Z")
 	durationVar(f, &expiry, "expiry", "e", 0, "message expiry interval (TTL)")
 	f.StringVar(&contentType, "content-type", "", "MIME `type` of the payload")
 	f.StringArrayVarP(&user, "user-property", "D", nil, "user property, as `key=value` (repeatable)")
-	return q.bindQueue(c, func(args []string) error {
-		if err := loadPayload(&m, args[1:], file, c.InOrStdin()); err != nil {
+	return q.bindQueue(c, func(args []string) (err error) {
+		if m.PayloadBase64, err = loadPayload(args[1:], file, c.InOrStdin()); err != nil {
 			return err
 		}
 		p := &admin.Properties{ContentType: contentType}
@@ -71,23 +72,36 @@ offset. To publish many messages, "millrace pub" is faster.`,
 	})
 }
 
-// loadPayload sets the payload of m from the MESSAGE argument or from a file.
-func loadPayload(m *admin.Publish, message []string, file string, in io.Reader) error {
-	if (len(message) == 0) == (file == "") {
-		return errors.New("specify exactly one of MESSAGE or --file")
+func queueCancelCommand() *cobra.Command {
+	var q adminCommand
+	var partition int
+	c := &cobra.Command{
+		Use: "cancel NAME OFFSET", Short: "Delete one waiting message of a queue", Args: argRange(2, 2),
+		Long: `Delete a message for all consumer groups. A consumer that has already received it still processes
+it. "millrace queue publish" and "millrace queue peek" print the partition and the offset.`,
+		Example: "  millrace queue cancel orders 41 --partition 2",
 	}
-	var payload []byte
-	var err error
-	switch file {
-	case "":
-		payload = []byte(message[0])
-	case "-":
-		payload, err = io.ReadAll(in)
-	default:
-		payload, err = os.ReadFile(file)
+	c.Flags().IntVar(&partition, "partition", 0, "the message's partition `number`")
+	return q.bindQueue(c, func(args []string) error {
+		path := admin.PathOf(queuePath(args[0], "partitions"), strconv.Itoa(partition), "messages", args[1])
+		if err := q.callQueue(http.MethodDelete, args[0], path, nil, nil); err != nil {
+			return err
+		}
+		return q.printResult(map[string]string{"canceled": args[1]}, "canceled the message at offset %s", printable(args[1]))
+	})
+}
+
+// loadPayload returns the MESSAGE argument or the content of a file.
+func loadPayload(message []string, file string, in io.Reader) ([]byte, error) {
+	switch {
+	case (len(message) == 0) == (file == ""):
+		return nil, errors.New("specify exactly one of MESSAGE or --file")
+	case file == "":
+		return []byte(message[0]), nil
+	case file == "-":
+		return io.ReadAll(in)
 	}
-	m.Payload, m.PayloadBase64 = admin.PayloadOf(payload)
-	return err
+	return os.ReadFile(file)
 }
 
 func queuePeekCommand() *cobra.Command {

@@ -231,7 +231,7 @@ func (m *loginMethods) reviewBindings(p *ClientIdentity, u *users.User) error {
 	if id, replaces := m.replacedID(p); replaces && id != p.ClientID {
 		return errNoNameForID
 	}
-	if m.bindings.clientID != nil && !p.IsExempt() && !m.bindings.allowsID(p) {
+	if m.bindings.clientID != nil && !p.IsExempt() && p.Listener != KeyListener && !m.bindings.allowsID(p) {
 		return errUnboundID
 	}
 	return nil

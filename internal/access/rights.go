@@ -60,6 +60,12 @@ func (r *Rules) FirstUserRule() string {
 	return ""
 }
 
+// NamesUser is rules.Set.NamesUser for the current rules.
+func (r *Rules) NamesUser(name string) bool {
+	s := r.current.Load()
+	return s != nil && s.NamesUser(name)
+}
+
 // For returns the permissions of a client. A nil result allows everything. For returns nil if the
 // client is a superuser, or if neither the node nor the client has any rules. A nil result does not
 // track later changes, so call For again once rules are set.

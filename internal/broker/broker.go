@@ -79,6 +79,8 @@ type Limits struct {
 	// OutageReasonCodes sends a reason code to clients that are disconnected by a shutdown or a
 	// failover, instead of only closing the connection.
 	OutageReasonCodes bool
+	// RetainedExpiry lists the rules in order. The first that matches a topic applies.
+	RetainedExpiry []RetainedExpiry
 }
 
 // Options are the fixed settings of a broker, and its initial limits.
@@ -241,7 +243,7 @@ func New(o Options, poller *netpoll.Poller) *Broker {
 	}
 	b.o.ReadAhead, b.pager = cmp.Or(o.ReadAhead, defaultReadAhead), newPager()
 	b.readAhead.Store(b.o.ReadAhead)
-	o.Limits.Session.Observer, o.Limits.Session.BurstMemory, o.Limits.Session.ReadAhead = (*sessionDropObserver)(b), b.burstMemory, &b.readAhead
+	o.Limits.Session.Observer, o.Limits.Session.BurstMemory, o.Limits.Session.ReadAhead = (*sessionObserver)(b), b.burstMemory, &b.readAhead
 	b.limits.Store(&o.Limits)
 	if o.BroadcastFrom <= 0 {
 		b.o.BroadcastFrom = defaultBroadcastFrom
@@ -264,7 +266,7 @@ func (b *Broker) MaxTopicLevels() int { return b.limits.Load().MaxTopicLevels }
 // data that exceeds the new limits is kept. The caller must not modify l afterwards, and
 // must not be on an event loop.
 func (b *Broker) SetLimits(l *Limits) {
-	l.Session.Observer, l.Session.BurstMemory, l.Session.ReadAhead = (*sessionDropObserver)(b), b.burstMemory, &b.readAhead
+	l.Session.Observer, l.Session.BurstMemory, l.Session.ReadAhead = (*sessionObserver)(b), b.burstMemory, &b.readAhead
 	b.settings.mu.Lock()
 	defer b.settings.mu.Unlock()
 	b.applyLimits(l)

@@ -40,7 +40,7 @@ func IsEventTopic(name []byte) bool {
 		return false
 	}
 	root, _, _ := bytes.Cut(name, []byte("/")) // the filter $events/# also matches $events
-	return string(root) == "$events" || string(root) == "$presence"
+	return string(root) == "$events" || string(root) == "$presence" || string(root) == "$deliveries"
 }
 
 // imitatesCapturedEvent reports whether a topic has the form $queue/NAME/$events/.... When a queue

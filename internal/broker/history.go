@@ -33,9 +33,9 @@ func (b *Broker) UseHistory(r *history.Recorder, source replay.HistorySource, no
 }
 
 // setTimestamp sets the timestamp of a message published on this node, if the message history is
-// enabled. It must be called before the message is delivered.
+// enabled or the message is retained. It must be called before the message is delivered.
 func (w *Worker) setTimestamp(m *message.Message) {
-	if p := &w.b.history; p.recorder != nil {
+	if p := &w.b.history; p.recorder != nil || m.Retain {
 		m.Stamp = message.StampOf(p.node, w.turn.Now())
 	}
 }

@@ -123,6 +123,9 @@ type observedDrop struct {
 // and the log. The command "millrace explain" reads the history and the drop table.
 func (o *dropObserver) ObserveDrop(e drop.Event) {
 	b, d := (*Broker)(o), observedDrop{Event: e, loop: noLoop}
+	if e.Message != nil && e.Message.IsWatched() {
+		b.Events.announceDrop(&d.Event)
+	}
 	traced := b.traces.IsActive()
 	// A drop for an offline client goes only to the active traces, because one publish can match
 	// any number of offline clients. With no trace running, there is nothing to do. "millrace

@@ -497,7 +497,7 @@ func (r *PeerReceiver) Deliver(m *message.Message, to *LocalRecipients, newCallb
 	if p.version != 0 {
 		p.w.retaining.Add(1)
 		defer p.w.retaining.Add(1)
-		if err := p.retain(); err == nil && to.Live {
+		if err := p.retain(to.Live); err == nil && to.Live {
 			// The peer may not know a new subscriber yet, which has found the topic empty.
 			p.durableOnly, unmatched = false, to.Unmatched
 		} else if err == nil && isStatus {

@@ -153,7 +153,7 @@ func (s statusWorker) Hold(o *status.Routing, writesAhead bool, ready func(statu
 		p.waits, p.pending = true, write
 		// It fails only if the store has a newer status, which o.OnArrival then repeats, or this
 		// one. A low disk may have rejected the write of either.
-		if p.retain() != nil && writesAhead {
+		if p.retain(true) != nil && writesAhead {
 			write.Expect()
 			topic := o.Message.Topic
 			b.Retained.Save(topic, func() uint64 { return b.Retained.retainedVersion(topic) }, func(err error) { write.Done(0, err) })

@@ -119,6 +119,11 @@ func (c *Connection) publishAuthorized(w *Worker, packet *mqtt.Publish, in sessi
 	var err error
 	p, to := c.beginPublication(w, packet), AckTarget{client: c.client, ticket: in.Ticket, readAt: w.turnStart(), repeated: c.isRepeated(packet)}
 	p.ticket = in.Ticket
+	if packet.Properties.Has.Contains(mqtt.PropUser) {
+		if err := c.applyWatch(p.m, packet.Properties.User); err != nil {
+			return c.rejectPublish(w, packet, in.Ticket, err)
+		}
+	}
 	if w.b.topTalkers.Running() != nil {
 		w.countTraffic(c.client, p.m, true)
 	}

@@ -216,7 +216,7 @@ var publishRefusals = [...]struct {
 	{partition.ErrFull, mqtt.QuotaExceeded, "the queue is full"},
 	{partition.ErrTooLarge, mqtt.QuotaExceeded, message.TooLargeForQueue},
 	{ErrNotUTF8, mqtt.PayloadFormatInvalid, "the payload is declared as UTF-8 but is not valid UTF-8"},
-	{ErrDelay, mqtt.ImplementationSpecificError, "the user property 'delay' must be a duration such as 5s or 2h"},
+	{queues.ErrDelay, mqtt.ImplementationSpecificError, "the user property 'delay' " + queues.ErrDelay.Error()},
 	{replog.ErrFull, mqtt.QuotaExceeded, "the disk is full"},
 	{replog.ErrBusy, mqtt.QuotaExceeded, "too many writes are pending; retry later"},
 	{replog.ErrTooFewInSync, mqtt.ImplementationSpecificError, "too few replicas in sync"},
@@ -237,12 +237,13 @@ var publishRefusals = [...]struct {
 	{errRetainedMemory, mqtt.QuotaExceeded, "the server has too little memory for further retained messages"},
 	{errRefusedForTenant, mqtt.QuotaExceeded, message.RefusedForTenant},
 	{errProperties, mqtt.QuotaExceeded, message.TooManyProperties},
+	{errWatchKind, mqtt.ImplementationSpecificError, errWatchKind.Error()},
+	{errWatchLevel, mqtt.ImplementationSpecificError, errWatchLevel.Error()},
+	{errWatchSyntax, mqtt.ImplementationSpecificError, errWatchSyntax.Error()},
 }
 
-var (
-	ErrNotUTF8 = errors.New("broker: payload is declared as UTF-8 but is not valid UTF-8")
-	ErrDelay   = errors.New("broker: delay is not a valid duration")
-)
+// ErrNotUTF8 rejects a message for a queue whose payload contradicts its Payload Format Indicator.
+var ErrNotUTF8 = errors.New("broker: payload is declared as UTF-8 but is not valid UTF-8")
 
 // RefusedWith returns the rejection result for err. The error must guarantee that the message was
 // not stored.

@@ -4,6 +4,7 @@ import (
 	"iter"
 	"unsafe"
 
+	"github.com/millrace-mq/millrace/internal/protocol/delivery"
 	"github.com/millrace-mq/millrace/internal/protocol/drop"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
@@ -122,13 +123,19 @@ func (w *Worker) SendLeased(c *Client, m *message.Message, d *session.Delivery) 
 	}
 }
 
-// sessionDropObserver adapts the Broker to the session.DropObserver interface.
-type sessionDropObserver Broker
+// sessionObserver adapts the Broker to the session.Observer interface.
+type sessionObserver Broker
 
 // Dropped reports that a session discarded a message it had accepted. The caller must hold the
 // client's mutex.
-func (o *sessionDropObserver) Dropped(s *session.Session, m *message.Message, reason drop.Reason) {
+func (o *sessionObserver) Dropped(s *session.Session, m *message.Message, reason drop.Reason) {
 	o.drops.Report(clientDrop(clientOf(s), m, reason))
+}
+
+// Acknowledged publishes the delivery event of a watched message. The caller must hold the client's
+// mutex.
+func (o *sessionObserver) Acknowledged(s *session.Session, m *message.Message) {
+	o.Events.announceDelivery(clientOf(s).id(), m, delivery.Acknowledged, "")
 }
 
 // clientOf returns the Client that has s as a field. Every session that uses the broker's limits is

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/internal/platform/telemetry"
+	"github.com/millrace-mq/millrace/internal/protocol/delivery"
 	"github.com/millrace-mq/millrace/internal/protocol/drop"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/protocol/presence"
@@ -48,7 +49,7 @@ func (p *Publication) publish() (receivers int, err error) {
 	if p.m.Retain && (p.routing == nil || !p.routing.alreadyRetained) {
 		p.w.retaining.Add(1)
 		defer p.w.retaining.Add(1)
-		err = p.retain()
+		err = p.retain(true)
 		if err == ErrOlder { // it is delivered, but the newer retained message stays
 			p.version, err = 0, nil
 		} else {
@@ -76,16 +77,15 @@ func (p *Publication) publish() (receivers int, err error) {
 }
 
 // retain stores the message in the in-memory retained store and, if storage is enabled, on disk.
-func (p *Publication) retain() error {
-	b, m, set := p.w.b, p.m, p.setVersioned
+// isNew is false for a copy of a message that another node already retains.
+func (p *Publication) retain(isNew bool) error {
+	b, set := p.w.b, p.setVersioned
+	m := b.Retained.storedForm(p.m, isNew)
 	own := message.Reserved(m.Topic) // the broker's own topics are per node and are not persisted
 	if own {
 		set = p.setRetained
 	}
 	isStatus := presence.IsTopic(m.Topic)
-	if isStatus {
-		m = b.Retained.addStatusExpiry(m)
-	}
 	if b.Retained.shards == nil || own || b.sessions == nil && !isStatus {
 		_, err := set(m)
 		return err
@@ -466,6 +466,9 @@ func (w *Worker) apply(c *Client, m *message.Message, d *session.Delivery, cache
 	case session.Queued:
 		if m.Expires != 0 {
 			w.b.messageExpiry.schedule(w.turn.Now(), c)
+		}
+		if m.IsWatched() && c.activeConn == nil && !c.durable.mayReattach() {
+			w.b.Events.announceDelivery(c.id(), m, delivery.Queued, "")
 		}
 	case session.Dropped:
 		// If m is nil, the session had accepted the message earlier and has already reported the

@@ -227,20 +227,3 @@ func (rm *RetainedMessages) expireRetained(topic []byte) (version uint64) {
 	}
 	return rm.b.peers.Expired(topic)
 }
-
-// addStatusExpiry returns the form of a status that the retained store gets. Only that copy of an
-// offline status expires. In a session or a queue, the earlier online status would outlast it.
-func (rm *RetainedMessages) addStatusExpiry(m *message.Message) *message.Message {
-	if len(m.Payload) == 0 || m.Expires != 0 || presence.Summarize(m.Payload).Online {
-		return m
-	}
-	expiry := rm.b.o.Presence.Expiry
-	isExcess := rm.store.ExceedsLimits() || rm.b.Tenants.isOverRetainedLimits(m)
-	if isExcess && (expiry == 0 || expiry > excessStatusExpiry) {
-		expiry = excessStatusExpiry
-	}
-	if expiry == 0 {
-		return m
-	}
-	return &message.Message{Topic: m.Topic, Payload: m.Payload, QoS: m.QoS, Retain: true, Expires: rm.b.clock.Now() + expiry.Milliseconds()}
-}

@@ -199,7 +199,7 @@ func (ws *Wills) retainWillForPeers(w *Worker, c *Client, will *session.Will, m 
 	p := w.Begin(m)
 	p.sender = senderGone
 	p.will = &reliableRouting{b: w.b, m: m, guarded: true, disconnect: will.Disconnect}
-	if err := p.retain(); err != nil && err != ErrOlder {
+	if err := p.retain(true); err != nil && err != ErrOlder {
 		p.reportNotRetained()
 	}
 	c.mu.Lock()

@@ -57,6 +57,7 @@ func (c *Config) check(ps *errorCollector) {
 	}
 	c.checkAddresses(ps, names)
 	c.Node.checkRunWithoutNames(ps)
+	c.MQTT.checkRetainedExpiry(ps)
 	c.Access.check(ps)
 	c.checkQuotas(ps)
 	c.Queues.check(ps, c.Cluster.Address == "")

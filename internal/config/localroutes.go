@@ -41,7 +41,7 @@ func checkLocalDestination(filter, name string) error {
 	switch first, _, _ := strings.Cut(name, "/"); {
 	case first == "$queue":
 		return errors.New("a local route cannot publish to a queue; publish to a topic, and add that topic to the queue's 'capture' setting")
-	case IsReservedTopic(name) || first == "$events" || first == "$presence":
+	case IsReservedTopic(name) || first == "$events" || first == "$presence" || first == "$deliveries":
 		return fmt.Errorf("only the broker can publish to %s; choose another destination", first)
 	}
 	return checkTenantWildcard(filter, name)

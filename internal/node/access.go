@@ -3,6 +3,7 @@ package node
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"os"
@@ -152,12 +153,27 @@ type defaultAccess struct {
 // skipLogin begins a login. It reports whether the client's listener skips authentication, and if
 // so returns the result.
 func (a defaultAccess) skipLogin(p *broker.ClientIdentity) (rights broker.Rights, skipped bool, err error) {
+	if p.Listener == access.KeyListener {
+		rights, err = a.logInKey(p)
+		return rights, true, err
+	}
 	a.ReplaceClientID(p)
 	if !a.listeners.acceptWithoutLogin(p) {
 		return nil, false, nil
 	}
 	rights, err = a.finishLogin(p)
 	return rights, true, err
+}
+
+// logInKey returns the rights of a client of access.KeyListener.
+func (a defaultAccess) logInKey(p *broker.ClientIdentity) (broker.Rights, error) {
+	if a.hasExternal {
+		return nil, errors.New("the embedding program authenticates clients")
+	}
+	if err := a.LogInKey(p); err != nil {
+		return nil, err
+	}
+	return a.Review(p)
 }
 
 func (a defaultAccess) Connect(ctx context.Context, p *broker.ClientIdentity, password []byte) (broker.Rights, error) {

@@ -7,13 +7,17 @@ import (
 	"net"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/access"
+	"github.com/millrace-mq/millrace/internal/broker"
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/node/admin"
 	"github.com/millrace-mq/millrace/internal/node/explain"
 	"github.com/millrace-mq/millrace/internal/node/metrics"
 	"github.com/millrace-mq/millrace/internal/node/migration"
 	"github.com/millrace-mq/millrace/internal/node/monitor"
+	"github.com/millrace-mq/millrace/internal/platform/memory"
 	"github.com/millrace-mq/millrace/internal/transport/listener"
+	"github.com/millrace-mq/millrace/mqtt"
 )
 
 // openAdmin starts the admin listener if admin.address is set. Until serveAdmin is called, the
@@ -21,7 +25,7 @@ import (
 func (n *Node) openAdmin(cfg *config.Config, listen func(network, address string) (net.Listener, error)) (err error) {
 	if cfg.Admin.Address != "" {
 		o := adminOptions(cfg, n.CheckReady, n.log)
-		o.Listen = listen
+		o.Listen, o.MemoryLimit = listen, memory.Limit(int64(cfg.Node.MemoryLimit))
 		n.admin, err = admin.Start(o)
 	}
 	n.peerRPC = admin.NewPeerRPCHandlers(n.admin)
@@ -84,7 +88,17 @@ func (n *Node) serveAdmin(cfg *config.Config) {
 	o.Backup = n.Backup
 	o.Explain = explain.Findings
 	o.EditUsers = n.EditUsers
-	o.Enter = func() (net.Conn, error) { return n.connectInProcess(adminListenerName) }
+	o.Enter = func(asUser bool) (net.Conn, error) {
+		if asUser {
+			return n.connectInProcess(access.KeyListener)
+		}
+		return n.connectInProcess(adminListenerName)
+	}
+	o.LogInKey = func(clientID, user string) (*broker.ClientIdentity, broker.Rights, error) {
+		who := &broker.ClientIdentity{Listener: access.KeyListener, Version: mqtt.V5, ClientID: clientID, User: user}
+		rights, err := n.access.logInKey(who)
+		return who, rights, err
+	}
 	n.admin.Serve(o)
 }
 

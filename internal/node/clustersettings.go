@@ -204,7 +204,7 @@ func (n *Node) applyDocuments() {
 		n.broker.Access.RecheckRights()
 	}
 	n.applyChanges(false)
-	n.removeReplacedUsers()
+	n.cleanUpUsers()
 }
 
 // applyChanges puts a new version of the cluster settings and changed users into effect. If rereads

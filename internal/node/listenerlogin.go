@@ -72,7 +72,13 @@ func isOwnListener(name string) bool {
 // go/subscribe/..., connector/NAME, and admin/NAME/ followed by six characters. The internal
 // clients are anonymous. Without this check, any client on any node could take over their
 // connections and sessions by using the same ID.
+//
+// The broker passes no listener to ask whether a client is internal. The IDs of API keys are
+// reserved too, but their clients are ordinary ones, to which bans and quotas apply.
 func isReservedClientID(listener string, id []byte) bool {
+	if bytes.HasPrefix(id, []byte(access.KeyClientPrefix)) {
+		return listener != access.KeyListener && listener != ""
+	}
 	reserved := false
 	switch kind, rest, _ := bytes.Cut(id, []byte("/")); string(kind) {
 	case "go":
@@ -88,7 +94,8 @@ func isReservedClientID(listener string, id []byte) bool {
 
 // acceptWithoutLogin reports whether the client's listener skips authentication. If so, it gives p
 // an allow rule. The rule allows all actions on trusted connections and on listeners with `login:
-// off`. It allows only publishing on the connections of connectors and of the admin API.
+// off`. It allows only publishing on the connections of connectors, and no history on those of the
+// admin API.
 func (l *listenerLogins) acceptWithoutLogin(p *broker.ClientIdentity) bool {
 	const all = rules.Publish | rules.Subscribe | rules.Receive | rules.History
 	actions, place := rules.Publish, p.Listener
@@ -97,7 +104,9 @@ func (l *listenerLogins) acceptWithoutLogin(p *broker.ClientIdentity) bool {
 		actions, place = all, loginSetting(p.Listener)
 	case p.Listener == trustedListenerName:
 		actions = all
-	case login != internalLogin && !strings.HasPrefix(p.Listener, connectorListenerName("")):
+	case login == internalLogin:
+		actions = all &^ rules.History
+	case !strings.HasPrefix(p.Listener, connectorListenerName("")):
 		return false
 	}
 	p.Exempt(actions, place)

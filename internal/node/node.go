@@ -175,6 +175,7 @@ type Node struct {
 	starting   *startProgress
 	store      *storage.Storage
 	connectors *connector.Connectors // runs none until the listeners are open
+	userKeys   admin.UserKeys
 	peerRPC    *admin.PeerRPCHandlers
 	admin      *admin.Server // nil if the admin listener is disabled
 	name       string

@@ -90,7 +90,7 @@ func (n *Node) Reload(cfg *config.Config) error {
 
 // reloadWith implements Reload. loadErr is the reason why cfg is nil.
 func (n *Node) reloadWith(cfg *config.Config, loadErr error, ignoresEdits bool) (report admin.ReloadReport, err error) {
-	defer n.removeReplacedUsers()
+	defer n.cleanUpUsers()
 	n.reload.Lock()
 	defer n.reload.Unlock()
 	previous, oldFile, oldUsers := n.own.Load().Config, n.applied.users, n.access.CopyUsers()

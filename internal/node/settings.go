@@ -50,7 +50,13 @@ func brokerOptions(cfg *config.Config, log *slog.Logger, o *options) (broker.Opt
 func brokerLimits(cfg *config.Config) broker.Limits {
 	l := &cfg.Limits
 	strategy, _ := broker.ParseStrategy(string(cfg.MQTT.SharedStrategy)) // already validated
+	var expiries []broker.RetainedExpiry
+	for _, rule := range cfg.MQTT.RetainedExpiry {
+		filter, after, _ := config.ParseRetainedExpiry(rule) // already validated
+		expiries = append(expiries, broker.RetainedExpiry{Filter: []byte(filter), After: after})
+	}
 	return broker.Limits{
+		RetainedExpiry:     expiries,
 		SharedStrategy:     strategy,
 		ResponseInfo:       cfg.MQTT.ResponseInformation,
 		OutageReasonCodes:  cfg.MQTT.OutageReasonCodes,

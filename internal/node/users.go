@@ -128,6 +128,11 @@ func (n *Node) applyUsersAndRules() {
 func (n *Node) EditUsers(ctx context.Context, change func(*users.File) error) error {
 	n.reload.Lock()
 	defer n.reload.Unlock()
+	// The first call precedes the return of a name, and the second follows a removal.
+	if err := n.revokeOrphanedKeys(ctx); err != nil {
+		return err
+	}
+	defer n.revokeOrphanedKeys(ctx) // an orphan already fails each request
 	for {
 		n.applyUsersAndRules()
 		f := n.access.CopyUsers()
@@ -146,6 +151,28 @@ func (n *Node) EditUsers(ctx context.Context, change func(*users.File) error) er
 			return err
 		}
 	}
+}
+
+// revokeOrphanedKeys revokes the API keys of removed users. The caller must hold n.reload.
+func (n *Node) revokeOrphanedKeys(ctx context.Context) error {
+	return n.userKeys.RevokeOrphans(ctx, n.store.Replicas, func() *users.File {
+		version, created := n.store.Replicas.Table().Configuration.Current().Number, n.store.Replicas.Document(catalog.Users).Version
+		if n.applyUsersAndRules(); n.applied.version < version || n.applied.created.Version < created {
+			return nil
+		}
+		return n.access.CopyUsers()
+	})
+}
+
+// cleanUpUsers deletes what a change of the users has left behind. All nodes try this, and the next
+// change of the catalog repeats a failed attempt.
+func (n *Node) cleanUpUsers() {
+	n.reload.Lock()
+	defer n.reload.Unlock()
+	ctx, cancel := context.WithTimeout(n.watchCtx, commitTimeout)
+	defer cancel()
+	n.removeReplacedUsers(ctx)
+	_ = n.revokeOrphanedKeys(ctx)
 }
 
 // countKeptConnections returns the number of clients whose user had another password in previous.
@@ -178,16 +205,8 @@ func (n *Node) storeUsers(ctx context.Context, changes string) error {
 }
 
 // removeReplacedUsers deletes the users from the API that the password file now defines. They would
-// otherwise return when the file no longer has them.
-func (n *Node) removeReplacedUsers() {
-	if n.access.RemovalOfReplacedUsers() == "" {
-		return
-	}
-	n.reload.Lock()
-	defer n.reload.Unlock()
-	ctx, cancel := context.WithTimeout(n.watchCtx, commitTimeout)
-	defer cancel()
-	// All nodes try this, and the next change of the catalog repeats a failed attempt.
+// otherwise return when the file no longer has them. The caller must hold n.reload.
+func (n *Node) removeReplacedUsers(ctx context.Context) {
 	if changes := n.access.RemovalOfReplacedUsers(); changes != "" && n.storeUsers(ctx, changes) == nil {
 		n.log.Warn("deleted users that were created through the API, because the password file now defines them", "users", len(users.ChangedNames(changes)))
 		n.applyUsersAndRules()

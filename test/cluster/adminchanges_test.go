@@ -42,6 +42,9 @@ var adminChecks = []adminCheck{
 	{"bans", (*adminRig).checkBanAndPurge, false, []string{"PUT bans/{kind}/{value}", "DELETE bans/{kind}/{value}"}},
 	{"tenants", (*adminRig).checkTenants, false, []string{"POST tenants/{tenant}/suspend", "POST tenants/{tenant}/resume", "DELETE tenants/{tenant}"}},
 	{"sessions", (*adminRig).checkSessions, false, []string{"DELETE clients/{client}", "POST sessions/{client}/purge", "DELETE sessions/{client}"}},
+	{"commands", (*adminRig).checkCommands, false, []string{
+		"POST message-batches", "POST requests", "DELETE sessions/{client}/messages/{message}", "DELETE queues/{queue}/partitions/{partition}/messages/{offset}",
+	}},
 	{"messages", (*adminRig).checkMessages, false, []string{"POST messages", "DELETE retained", "DELETE history/messages"}},
 	{"traces", (*adminRig).checkTraces, false, []string{"POST traces", "DELETE traces/{trace}"}},
 	{"import", (*adminRig).checkImport, false, []string{"POST mosquitto-import"}},
@@ -364,6 +367,37 @@ func (r *adminRig) checkSessions() {
 	r.expect("clients/device", `"subscriptions":1,"in_flight":0,"waiting":0`)
 	r.change("DELETE sessions/device", "")
 	r.expect("sessions?id=device", `{"items":[]}`)
+}
+
+func (r *adminRig) checkCommands() {
+	device := r.join(r.last, wire.Connect{ClientID: "charger"})
+	device.Subscribe("open/charger", 1)
+	const command = `{"topic": "open/charger", "client": "charger", "reply_topic": "open/answer", "timeout": "1m"}`
+	response := make(chan adminResponse, 1)
+	go func() { response <- r.send(r.by, "", "POST requests", command) }() // exits with the request
+	device.Message()
+	if got := r.send(r.other, "", "POST requests", command); got.status != http.StatusConflict {
+		r.t.Errorf("a second request on the reply topic: got %+v", got)
+	}
+	device.Publish(wire.Publish{Topic: "open/answer", Payload: "fine", QoS: 1})
+	if got := <-response; !strings.Contains(got.body, `"payload":"fine"`) {
+		r.t.Errorf("the request: got %+v", got)
+	}
+	device.Leave()
+	r.await("clients/charger", `"connected":false`)
+	if got := r.change("POST requests", command); !strings.Contains(got, `"queued"`) {
+		r.t.Errorf("a request to the offline client: got %s", got)
+	}
+	waiting := decodeAs[admin.Page[admin.SessionMessage]](r, r.read("sessions/charger/messages")).Items
+	r.change("DELETE sessions/charger/messages/"+waiting[0].ID, "")
+	r.expect("sessions/charger/messages", `"items":[]`)
+
+	r.change("POST queues", `{"name": "rollout", "settings": {"capture": ["open/rollout"]}}`)
+	r.change("POST message-batches", `{"messages": [{"topic": "open/rollout", "payload": "first"}, {"topic": "open/rollout"}]}`)
+	r.await("queues/rollout/messages", "first")
+	first := decodeAs[admin.Page[admin.Message]](r, r.read("queues/rollout/messages")).Items[0]
+	r.change(fmt.Sprint("DELETE queues/rollout/partitions/0/messages/", first.Offset), "")
+	r.expect("queues/rollout", `"depth":1`)
 }
 
 func (r *adminRig) checkMessages() {

@@ -129,6 +129,8 @@ func same(lines, want []string) bool {
 func TestCommandsOfTheQueuesPage(t *testing.T)  { runPage(t, "messaging/queues.md", 20) }
 func TestCommandsOfTheHistoryPage(t *testing.T) { runPage(t, "messaging/history.md", 6) }
 
+func TestCommandsOfTheFleetPage(t *testing.T) { runPage(t, "integrations/fleet-back-end.md", 15) }
+
 func TestCommandsOfTheMessagingPages(t *testing.T) {
 	for name, least := range map[string]int{
 		"messaging/messaging.md": 4, "messaging/persistent-sessions.md": 3, "messaging/retained-and-wills.md": 7, "messaging/shared-subscriptions.md": 5, "reference/reason-codes.md": 2,

@@ -11,6 +11,7 @@ const (
 const (
 	historyGroup    = "millrace-history"
 	EventsGroup     = "millrace-events"
+	deliveriesGroup = "millrace-deliveries"
 	connectorsGroup = "millrace-connectors"
 )
 
@@ -40,6 +41,7 @@ func listDefaults() []*Rule {
 	}
 	reserve("the message history", Rule{Actions: History}, historyGroup, ViewerGroup)
 	reserve("events and presence", Rule{Actions: Subscribe | Receive, Topics: events}, EventsGroup, ViewerGroup)
+	reserve("delivery events", Rule{Actions: Subscribe | Receive, Topics: []string{"$deliveries/#", "$tenants-sys/+/$deliveries/#"}}, deliveriesGroup, ViewerGroup)
 	reserve("the queues of connectors", Rule{Actions: allOperations, Queues: []string{"connector.*"}}, connectorsGroup)
 	return append(list, &Rule{Allow: true, Actions: allOperations, IncludesProtected: true, Place: "the default rule for ordinary topics and queues"})
 }

@@ -121,7 +121,7 @@ func ProtectedPrefix(name string) string {
 		return connectorQueues
 	}
 	root, _, _ := strings.Cut(name, "/")
-	for _, protected := range [...]string{"$events", "$presence", "$queue", "$stream", "$tenants", "$tenants-sys"} {
+	for _, protected := range [...]string{"$events", "$presence", "$deliveries", "$queue", "$stream", "$tenants", "$tenants-sys"} {
 		if root == protected {
 			return protected
 		}

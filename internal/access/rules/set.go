@@ -16,6 +16,7 @@ type Set struct {
 	groups        map[string][]string // groups by username, as defined in the rules file
 	firstUserRule string              // see FirstUserRule
 	namesGroups   bool
+	namedUsers    map[string]bool
 
 	common ruleTrie // rules that apply to all clients
 	// byUser maps a username to the indexes of the rules whose only client condition is that exact
@@ -61,7 +62,11 @@ func New(list []*Rule, groups map[string][]string) *Set {
 	s := &Set{rules: list, groups: groups, byUser: map[string][]int{}, byClient: map[string][]int{}}
 	s.mu.trees = map[string]*ruleTrie{}
 	s.common.memo = make(verdictCache, sharedSlots)
+	s.namedUsers = map[string]bool{}
 	for i, r := range list {
+		for _, name := range r.Users {
+			s.namedUsers[name] = true
+		}
 		s.goAuth = s.goAuth || r.goAuth
 		s.namesGroups = s.namesGroups || len(r.Groups) > 0
 		if s.firstUserRule == "" && len(r.Users)+len(r.Groups) > 0 {
@@ -101,6 +106,9 @@ func hasStar(pattern string) bool { return strings.Contains(pattern, "*") }
 // FirstUserRule returns the location of the first rule that names users or groups, or "" if there
 // is none. Such a rule works only if the node authenticates clients.
 func (s *Set) FirstUserRule() string { return s.firstUserRule }
+
+// NamesUser reports whether a rule or a group of the rules has exactly this username.
+func (s *Set) NamesUser(name string) bool { return s.namedUsers[name] || s.groups[name] != nil }
 
 // NamesGroups reports whether any rule selects its clients by group.
 func (s *Set) NamesGroups() bool { return s.namesGroups }

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"time"
 	"unicode/utf8"
 
 	"github.com/millrace-mq/millrace/internal/broker"
@@ -150,7 +149,7 @@ func (w *worker) convertMessage(m *message.Message, by queues.Publisher, publish
 	}
 	_, q.Topic = queues.Split(rest)
 	if publishProps != nil && publishProps.Has.Contains(mqtt.PropUser) {
-		err = readQueueOptions(q, publishProps.User, w.Turn().Now())
+		err = w.readQueueOptions(q, publishProps.User)
 	}
 	if publishProps != nil && publishProps.Has.Contains(mqtt.PropPayloadFormat) && publishProps.PayloadFormat == 1 && !utf8.Valid(m.Payload) {
 		err = broker.ErrNotUTF8
@@ -160,7 +159,7 @@ func (w *worker) convertMessage(m *message.Message, by queues.Publisher, publish
 
 // readQueueOptions sets the partition key, deduplication ID and delay of m from the user properties
 // of a PUBLISH.
-func readQueueOptions(m *partition.Message, user mqtt.UserProperties, now int64) error {
+func (w *worker) readQueueOptions(m *partition.Message, user mqtt.UserProperties) (err error) {
 	for key, value := range user.All() {
 		switch string(key) {
 		case propKey:
@@ -168,11 +167,9 @@ func readQueueOptions(m *partition.Message, user mqtt.UserProperties, now int64)
 		case propDedup:
 			m.Dedup = partition.DedupOf(value)
 		case propDelay:
-			d, err := time.ParseDuration(string(value))
-			if err != nil || d < 0 {
-				return broker.ErrDelay
+			if m.NotBefore, err = w.all.set.ParseDelay(string(value), w.Turn().Now()); err != nil {
+				return err
 			}
-			m.NotBefore = now + d.Milliseconds()
 		}
 	}
 	return nil

@@ -239,7 +239,7 @@ func (w *forwardingWorker) send(o *peerNode, p *broker.Publication, to *remoteRe
 	m := p.Message()
 	if len(w.head) == 0 {
 		author := m.Author
-		if !w.stores && !message.HasPurgeMark(author) {
+		if !w.stores && !message.HasMark(author) {
 			author = "" // the author is needed only if a peer stores the message
 		}
 		w.head = appendHead(w.head, m, author, w.Turn().Now())

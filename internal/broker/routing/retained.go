@@ -229,7 +229,7 @@ func (n *PeerNodes) sendRetained(s *mesh.Stream, k *retainedVersionBucket, topic
 		if kept != nil {
 			m = kept
 		}
-		b = appendHead(appendDestination(b[:0], &remoteRecipients{version: version}), m, m.Author, n.b.Now())
+		b = appendHead(appendDestination(b[:0], &remoteRecipients{version: version, timestamp: m.Stamp}), m, m.Author, n.b.Now())
 		waiting := s.Add(frameRetained, b, m.Topic, m.Props, m.Payload)
 		if kept != nil {
 			kept.Release()

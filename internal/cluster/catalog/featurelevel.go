@@ -71,6 +71,9 @@ func (c *Change) RequiredLevel() (level feature.Level, what string) {
 		if v := c.Apply.Version; v != nil && v.Settings.HasCompression() {
 			return feature.Keep, "a connector's compression setting"
 		}
+		if v := c.Apply.Version; v != nil && v.Settings.HasRetainedExpiry() {
+			return feature.Keep, "mqtt.retained_expiry"
+		}
 		for _, s := range c.Apply.Queues {
 			if l, k := feature.OfQueue(&s.Queue); l > level {
 				level, key = l, k

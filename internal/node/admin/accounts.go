@@ -139,13 +139,15 @@ func (a *api) findUsers(in *UserFilter, after string) iter.Seq[*users.User] {
 	return a.Users.CopyUsers().Users(users.Query{After: after, Search: in.Search, Group: in.Group, Tenant: in.Tenant})
 }
 
-func (a *api) listAccounts(_ context.Context, in *struct {
+func (a *api) listAccounts(ctx context.Context, in *struct {
 	UserFilter
 	Paging
 }) (page Page[Account], err error) {
 	var some []Account
 	for u := range a.findUsers(&in.UserFilter, in.After) {
-		some = append(some, DescribeUser(u))
+		if callerFromContext(ctx).provisioner.has(u) {
+			some = append(some, DescribeUser(u))
+		}
 		if len(some) > in.Limit {
 			break
 		}
@@ -175,6 +177,7 @@ func (a *api) importUsers(w http.ResponseWriter, r *http.Request, in *struct {
 	if err != nil {
 		err = Invalid("%v", err)
 	} else if b.OldPassword, err = a.adaptToLevel(users.OldPassword(in.OldPassword)); err == nil && len(b.Rows) > 0 {
+		callerFromContext(ctx).provisioner.addDefaults(b)
 		affected = a.countAffected(ctx, b)
 		names := make([]string, len(b.Rows))
 		for i := range b.Rows {
@@ -182,7 +185,7 @@ func (a *api) importUsers(w http.ResponseWriter, r *http.Request, in *struct {
 		}
 		callerFromContext(ctx).addAuditField("mode", in.Mode)
 		callerFromContext(ctx).addAuditField("users", listFirst(names))
-		err = a.EditUsers(ctx, func(f *users.File) error {
+		err = a.editUsers(ctx, names, func(f *users.File) error {
 			if err := b.Apply(f); err != nil {
 				return Invalid("%v", err)
 			}
@@ -209,6 +212,9 @@ func (a *api) setAccount(ctx context.Context, in *struct {
 	if c.Tenant != nil && *c.Tenant == "" {
 		return errEmptyTenant()
 	}
+	if scope := callerFromContext(ctx).provisioner; scope != nil && scope.tenant != "" {
+		c.Tenant = cmp.Or(c.Tenant, new(string(scope.tenant)))
+	}
 	var hash users.PasswordHash
 	what := users.KeepConnections
 	// Hashing is slow, so do it before locking the users. A script may repeat the current password.
@@ -221,7 +227,7 @@ func (a *api) setAccount(ctx context.Context, in *struct {
 	if err != nil {
 		return err
 	}
-	return a.EditUsers(ctx, func(f *users.File) error {
+	return a.editUsers(ctx, []string{name}, func(f *users.File) error {
 		u := &users.User{Name: name, Hash: hash, Groups: c.Groups, Superuser: c.Superuser}
 		old := f.Find(name)
 		if c.Tenant != nil && *c.Tenant != users.UnsetTenant {
@@ -249,6 +255,9 @@ func (a *api) removeAccount(ctx context.Context, in *struct {
 	UserParams
 	Purge bool `query:"purge" doc:"Whether to also delete the user's retained and queued messages, like DELETE user-messages. Otherwise its queued messages are still delivered."`
 }) error {
+	if in.Purge && callerFromContext(ctx).provisioner != nil {
+		return forbidden("a key with the role provisioner cannot delete messages; omit the parameter purge")
+	}
 	if err := a.removeUser(ctx, in.User); err != nil || !in.Purge {
 		return err
 	}
@@ -264,7 +273,7 @@ func (a *api) removeAccount(ctx context.Context, in *struct {
 
 func (a *api) removeUser(ctx context.Context, name string) error {
 	defer a.beginUpdate()()
-	return a.EditUsers(ctx, func(f *users.File) error {
+	return a.editUsers(ctx, []string{name}, func(f *users.File) error {
 		if !f.Remove(name) {
 			return NotFound("user %s not found", name)
 		}

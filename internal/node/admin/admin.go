@@ -25,6 +25,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/connector"
 	"github.com/millrace-mq/millrace/internal/node/admin/web"
 	"github.com/millrace-mq/millrace/internal/node/bans"
+	"github.com/millrace-mq/millrace/internal/node/gateway"
 	"github.com/millrace-mq/millrace/internal/node/historyservice"
 	"github.com/millrace-mq/millrace/internal/node/membership"
 	"github.com/millrace-mq/millrace/internal/node/migration"
@@ -68,17 +69,23 @@ type Options struct {
 	EditUsers func(ctx context.Context, change func(*users.File) error) error
 	// Explain answers q with the help of get, which requests a path of this API as the caller.
 	Explain func(q *ExplainQuery, zone *time.Location, get func(path string, result any) error) ([]string, error)
-	// Enter opens an in-process connection to the broker. The connection may publish to any topic
-	// without authenticating.
-	Enter func() (net.Conn, error)
-	Log   *slog.Logger
+	// Enter is gateway.Options.Connect.
+	Enter func(asUser bool) (net.Conn, error)
+	// LogInKey returns the identity and the rights, which may be nil, that a connection from Enter
+	// gets for a user.
+	LogInKey func(clientID, user string) (*broker.ClientIdentity, broker.Rights, error)
+	// MemoryLimit is the node's, in bytes, or 0. Only Start reads it.
+	MemoryLimit int64
+	Log         *slog.Logger
 	NodeComponents
 
-	logins  *loginSessions
-	keys    *keyCache
-	audit   *auditLog
-	guesses *access.GuessLimiter // rate-limits attempts with invalid tokens
-	conns   *listener.UnauthenticatedConns
+	logins      *loginSessions
+	keys        *keyCache
+	audit       *auditLog
+	guesses     *access.GuessLimiter // rate-limits attempts with invalid tokens
+	conns       *connLimits
+	gateway     *gateway.Gateway
+	replyTopics *sync.Map
 }
 
 // NodeComponents holds the components of a running node that the API inspects and controls.
@@ -114,7 +121,9 @@ type NodeComponents struct {
 // Server is the running admin listener.
 type Server struct {
 	http         http.Server
-	conns        *listener.UnauthenticatedConns
+	conns        *connLimits
+	gateway      *gateway.Gateway
+	replyTopics  sync.Map // the global topics on which requests wait; see claimReplyTopic
 	logins       *loginSessions
 	audit        auditLog
 	guesses      *access.GuessLimiter
@@ -129,13 +138,6 @@ type Server struct {
 
 // maxBody is the maximum size of a request body in bytes, unless the endpoint sets its own limit.
 const maxBody = 64 << 10
-
-// Limits on concurrent connections. They keep the admin listener from using up file descriptors
-// that storage needs.
-const (
-	maxUnauthenticatedConns = 64 // connections without an authenticated request
-	maxAuthenticatedConns   = 64 // connections with an authenticated request
-)
 
 // Start opens the admin listener and serves requests until Stop is called.
 func Start(o Options) (*Server, error) {
@@ -153,7 +155,11 @@ func Start(o Options) (*Server, error) {
 		}
 		l = tls.NewListener(l, secure.Config())
 	}
-	s := &Server{listener: l, certificates: secure, conns: listener.NewUnauthenticatedConns(maxUnauthenticatedConns, maxAuthenticatedConns), logins: new(loginSessions), guesses: access.NewGuessLimiter(), profiles: o.Pprof, done: make(chan struct{})}
+	s := &Server{listener: l, certificates: secure, conns: newConnLimits(o.MemoryLimit), logins: new(loginSessions), guesses: access.NewGuessLimiter(), profiles: o.Pprof, done: make(chan struct{})}
+	s.gateway = gateway.New(gateway.Options{
+		Connect:        func(asUser bool) (net.Conn, error) { return s.handler.Load().o.Enter(asUser) },
+		MaxTopicLevels: func() int { return s.handler.Load().o.Broker.MaxTopicLevels() },
+	})
 	s.Serve(o)
 	s.http = http.Server{
 		Handler:           http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { s.handler.Load().ServeHTTP(w, r) }),
@@ -205,7 +211,7 @@ func (s *Server) Serve(o Options) {
 // replaceHandler builds a handler from s.serving. The caller must hold servingMu.
 func (s *Server) replaceHandler() {
 	o := s.serving
-	o.conns = s.conns
+	o.conns, o.gateway, o.replyTopics = s.conns, s.gateway, &s.replyTopics
 	o.logins = s.logins
 	o.audit = &s.audit
 	o.guesses = s.guesses
@@ -229,9 +235,9 @@ func (s *Server) SetTokens(admin, operator, viewer string) {
 func (s *Server) trackConnState(c net.Conn, now http.ConnState) {
 	switch now {
 	case http.StateNew:
-		s.conns.Add(c)
+		s.conns.add(c)
 	case http.StateClosed, http.StateHijacked:
-		s.conns.Remove(c)
+		s.conns.remove(c)
 	}
 }
 
@@ -256,6 +262,7 @@ func (s *Server) Addr() net.Addr { return s.listener.Addr() }
 // Stop closes the listener, and closes each connection once its request has completed or ctx is
 // done.
 func (s *Server) Stop(ctx context.Context) error {
+	s.gateway.Close()
 	err := s.http.Shutdown(ctx)
 	if err != nil {
 		err = errors.Join(err, s.http.Close())

@@ -29,11 +29,12 @@ type api struct {
 	Options
 	huma           huma.API
 	router         *router
-	largeBodySlots [Admin + 1]chan struct{}     // per-role semaphore for requests with large bodies
-	tenantSlots    chan struct{}                // the same for the keys of tenants
-	slotOfTenant   sync.Map                     // by tenant.ID, a semaphore with one slot
-	updateSlot     chan struct{}                // see beginUpdate
-	pagedTenants   atomic.Pointer[tenantSurvey] // see surveyLifetime
+	largeBodySlots [Admin + 1]chan struct{} // per-role semaphore for requests with large bodies
+	tenantSlots    chan struct{}            // the same for the keys of tenants
+	// By tenant.ID or name of a narrow key, a semaphore with one slot.
+	slotOfTenant sync.Map
+	updateSlot   chan struct{}                // see beginUpdate
+	pagedTenants atomic.Pointer[tenantSurvey] // see surveyLifetime
 }
 
 // beginUpdate waits until no other read-modify-write update is in progress. That can take long,
@@ -114,6 +115,7 @@ func newAPI(o Options, mux *router) *api {
 	a.registerImportEndpoints()
 	a.registerHistoryEndpoints()
 	a.registerTopicEndpoints()
+	a.registerPublishEndpoints()
 	a.registerConnectorEndpoints()
 	a.registerTraceEndpoints()
 	a.registerAccountEndpoints()

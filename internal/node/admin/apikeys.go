@@ -23,18 +23,22 @@ import (
 
 // APIKey describes a named bearer token.
 type APIKey struct {
-	Name    string `json:"name"`
-	Role    string `json:"role" enum:"viewer,operator,admin"`
-	Tenant  string `json:"tenant,omitempty" doc:"Tenant to which the key is limited."`
-	By      string `json:"by" doc:"Caller who created the key."`
-	Created string `json:"created" format:"date-time"`
-	Expires string `json:"expires,omitempty" format:"date-time" doc:"Time when the key stops working. Omitted if it does not expire."`
-	Token   string `json:"token,omitempty" doc:"The secret. It is returned only when the key is created, and cannot be recovered."`
+	Name    string   `json:"name"`
+	Role    string   `json:"role" enum:"viewer,operator,admin,user,provisioner"`
+	User    string   `json:"user,omitempty" doc:"User as whom the key acts."`
+	Groups  []string `json:"groups,omitempty" doc:"Groups whose users the key provisions."`
+	Tenant  string   `json:"tenant,omitempty" doc:"Tenant to which the key is limited."`
+	By      string   `json:"by" doc:"Caller who created the key."`
+	Created string   `json:"created" format:"date-time"`
+	Expires string   `json:"expires,omitempty" format:"date-time" doc:"Time when the key stops working. Omitted if it does not expire."`
+	Token   string   `json:"token,omitempty" doc:"The secret. It is returned only when the key is created, and cannot be recovered."`
 }
 
 // NewAPIKey is the body of a request to create an API key.
 type NewAPIKey struct {
-	Role     string      `json:"role" enum:"viewer,operator,admin"`
+	Role     string      `json:"role" enum:"viewer,operator,admin,user,provisioner" doc:"A key with the role 'user' publishes and reads as a user does over MQTT. One with the role 'provisioner' only manages users."`
+	User     string      `json:"user,omitempty" doc:"For the role 'user': the built-in user as whom the key acts."`
+	Groups   []string    `json:"groups,omitempty" doc:"For the role 'provisioner': the groups that its users may have. Each of them must have at least one."`
 	Tenant   TenantField `json:"tenant,omitempty" doc:"Limit the key to this tenant, and to the operations that docs/security/tenants.md lists."`
 	Duration string      `json:"duration,omitempty" doc:"Lifetime of the key, such as 90d. Omit it for a key that does not expire."`
 }
@@ -49,6 +53,8 @@ type storedKey struct {
 	Name   string    `json:"name"`
 	Role   string    `json:"role"`
 	Tenant tenant.ID `json:"tenant,omitempty"`
+	User   string    `json:"user,omitempty"`   // for userRole
+	Groups []string  `json:"groups,omitempty"` // for provisionerRole
 	// Hash is the SHA-256 hash of the token. The token has 128 random bits, so the hash needs no
 	// salt.
 	Hash    string `json:"hash"`
@@ -147,17 +153,31 @@ func hashKey(token string) string {
 // parseRole returns the role with the given name, or Anyone if there is none.
 func parseRole(name string) Role { return Role(max(0, slices.Index(roleNames[:], name))) }
 
-// applyKey fills in c and returns true if token belongs to an API key that has not expired.
-func (o *Options) applyKey(c *caller, token string) bool {
+// findKey returns the API key of a token, or nil if there is none or it has expired.
+func (o *Options) findKey(token string) *storedKey {
 	if o.Replicas == nil || !strings.HasPrefix(token, keyPrefix) {
-		return false
+		return nil
 	}
 	k, found := o.keys.find(o.Replicas, hashKey(token))
 	if !found || k.Expires != 0 && o.Clock.Now() >= k.Expires {
-		return false
+		return nil
 	}
+	return &k
+}
+
+// applyKey fills in c from its API key. It returns a *Failure if the key's user may not log in.
+func (o *Options) applyKey(c *caller, k *storedKey) (err error) {
 	c.name, c.role, c.tenant, c.authMethod = "key "+k.Name, parseRole(k.Role), k.Tenant, "key"
-	return true
+	switch k.Role {
+	case userRole:
+		if c.user, err = o.logInKey(k); err != nil {
+			return &Failure{Message: "the key's user cannot log in: " + err.Error(), Code: "login", status: http.StatusUnauthorized}
+		}
+		c.role = Operator
+	case provisionerRole:
+		c.role, c.provisioner = Admin, &provisionerScope{k.Groups, k.Tenant}
+	}
+	return nil
 }
 
 // updateKeys calls edit to change the list of API keys, and replicates the result. It waits until
@@ -178,7 +198,7 @@ func updateKeys(ctx context.Context, con *replicas.Controller, edit func([]store
 }
 
 func (a *api) describeKey(k *storedKey) APIKey {
-	return APIKey{Name: k.Name, Role: k.Role, Tenant: string(k.Tenant), By: k.By, Created: a.date(k.Created), Expires: a.optionalDate(k.Expires)}
+	return APIKey{Name: k.Name, Role: k.Role, User: k.User, Groups: k.Groups, Tenant: string(k.Tenant), By: k.By, Created: a.date(k.Created), Expires: a.optionalDate(k.Expires)}
 }
 
 func (a *api) listKeys(_ context.Context, in *Paging) (Page[APIKey], error) {
@@ -196,12 +216,9 @@ func (a *api) createKey(ctx context.Context, in *struct {
 	Body NewAPIKey
 }) (out APIKey, err error) {
 	c, token := callerFromContext(ctx), keyPrefix+rand.Text()
-	k := storedKey{Name: in.Key, Role: in.Body.Role, Hash: hashKey(token), By: c.displayName(), Created: a.Clock.Now()}
+	k := storedKey{Name: in.Key, Role: in.Body.Role, User: in.Body.User, Groups: in.Body.Groups, Hash: hashKey(token), By: c.displayName(), Created: a.Clock.Now()}
 	if !keyName.MatchString(k.Name) {
 		return out, Invalid("invalid key name %q: use 1 to 64 characters from A-Z a-z 0-9 . _ -, starting with a letter or digit", k.Name)
-	}
-	if parseRole(k.Role) == Anyone {
-		return out, Invalid(`invalid field "role": %q is not viewer, operator or admin`, k.Role)
 	}
 	if in.Body.Tenant != "" {
 		k.Tenant = tenant.ID(in.Body.Tenant)
@@ -209,6 +226,9 @@ func (a *api) createKey(ctx context.Context, in *struct {
 			return out, Invalid(`invalid field "tenant": %v`, err)
 		}
 		c.addAuditField("key_tenant", string(k.Tenant))
+	}
+	if err := a.checkKeyScope(c, &k); err != nil {
+		return out, err
 	}
 	if k.Expires, err = a.parseExpiry(in.Body.Duration); err != nil {
 		return out, err
@@ -228,7 +248,7 @@ func (a *api) addKey(ctx context.Context, k storedKey) error {
 		switch {
 		case err != nil:
 			return err
-		case i >= 0 && all[i] == k: // an attempt with an unknown outcome has succeeded
+		case i >= 0 && all[i].Hash == k.Hash: // an attempt with an unknown outcome has succeeded
 			return nil
 		case i >= 0:
 			return &Failure{Message: "API key " + k.Name + " already exists; revoke it first, or choose another name", Code: "exists", status: http.StatusConflict}

@@ -31,6 +31,44 @@ type Deed struct {
 type auditLog struct {
 	mu      sync.Mutex
 	entries fairShareList[Deed] // guarded by mu
+	// repeats counts the publishes that have followed an entry; see skipRepeat. It is guarded by
+	// mu.
+	repeats map[publishKind]int
+}
+
+// publishKind identifies the publishes that share an audit entry.
+type publishKind struct {
+	who, path string
+	status    int
+}
+
+const auditRepeatInterval = time.Minute
+
+// skipRepeat reports whether a publish needs no entry, because it is like one of the last minute.
+// When that minute is over, a single entry gives the number of skipped requests.
+func (a *api) skipRepeat(c *caller, status int) bool {
+	l, kind := a.audit, publishKind{c.name, c.path, status}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if n, isRepeat := l.repeats[kind]; isRepeat {
+		l.repeats[kind] = n + 1
+		return true
+	}
+	if l.repeats == nil {
+		l.repeats = map[publishKind]int{}
+	}
+	l.repeats[kind] = 0
+	summary := *c
+	time.AfterFunc(auditRepeatInterval, func() { // fires once
+		l.mu.Lock()
+		n := l.repeats[kind]
+		delete(l.repeats, kind)
+		l.mu.Unlock()
+		if summary.auditFields = []any{"further_requests", n}; n > 0 {
+			a.addAuditEntry(&summary, status)
+		}
+	})
+	return false
 }
 
 // maxAuditNameLen is the length, in bytes, to which caller names are truncated in the audit log.
@@ -41,9 +79,15 @@ func (a *api) recordAudit(c *caller, status int) {
 	if status == 0 {
 		status = http.StatusOK // streaming responses do not set a status
 	}
+	if !c.isPublish || !a.skipRepeat(c, status) {
+		a.addAuditEntry(c, status)
+	}
+}
+
+func (a *api) addAuditEntry(c *caller, status int) {
 	who := truncate(c.displayName(), maxAuditNameLen)
 	a.Log.InfoContext(c.auditContext(), "admin request", append([]any{
-		"request", c.method + " " + c.path, "status", status, "who", who, "role", c.role.String(), "by", c.authMethod, "remote", c.remote,
+		"request", c.method + " " + c.path, "status", status, "who", who, "role", c.roleName(), "by", c.authMethod, "remote", c.remote,
 	}, c.auditFields...)...)
 	var pairs []string
 	for field := range slices.Chunk(c.auditFields, 2) {
@@ -56,7 +100,7 @@ func (a *api) recordAudit(c *caller, status int) {
 	l := a.audit
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.entries.add(c.role, c.auditClass()+c.host(), Deed{Date(time.Now()), who, c.role.String(), c.remote, c.method, c.path, details, status, a.clusterNodeName()})
+	l.entries.add(c.role, c.auditClass()+c.host(), Deed{Date(time.Now()), who, c.roleName(), c.remote, c.method, c.path, details, status, a.clusterNodeName()})
 }
 
 // auditClass groups the requests that can be frequent, so that they displace only each other. It
@@ -66,7 +110,9 @@ func (c *caller) auditClass() string {
 	case c.role == Anyone:
 		return "failed logins"
 	case c.isPublish:
-		return "publishes " + string(c.tenant)
+		return "publishes " + string(c.anyTenant())
+	case c.provisioner != nil:
+		return "provisioning " + string(c.tenant)
 	case c.tenant != "" || c.role == Viewer:
 		return "tenant " + string(c.tenant)
 	}

@@ -44,6 +44,12 @@ type caller struct {
 	authMethod string    // "token", "key", "login" or "local"
 	token      string    // the bearer token, for logins only
 
+	// A key with one of these two fields has only the operations of its kind; see checkKeyRequest.
+	user        *actingUser
+	provisioner *provisionerScope
+
+	isConnProtected bool // see connLimits.markAuthenticated
+
 	method, path, remote string
 	isPublish            bool
 	changesState         bool  // the request belongs in the timeline
@@ -71,14 +77,20 @@ func (c *caller) addAuditField(key string, value any) {
 // Me is the caller's own identity and role.
 type Me struct {
 	Name   string `json:"name,omitempty" doc:"Name of the caller: a user name, 'key NAME' for an API key, or the name of the setting that holds the token, such as admin.token. Omitted if the 'by' field is 'local'."`
-	Role   string `json:"role" enum:"viewer,operator,admin"`
+	Role   string `json:"role" enum:"viewer,operator,admin,user,provisioner"`
+	User   string `json:"user,omitempty" doc:"User as whom the key acts."`
+	Client string `json:"client,omitempty" doc:"Client ID with which the key acts as that user on this node."`
 	Tenant string `json:"tenant,omitempty" doc:"Tenant to which the caller is limited."`
 	By     string `json:"by" enum:"token,key,login,local" doc:"How the caller was authenticated. The value 'local' means that the request was sent on the node's own machine by root or by the operating system user that runs the node."`
 }
 
 func (a *api) me(ctx context.Context, _ *struct{}) (Me, error) {
 	c := callerFromContext(ctx)
-	return Me{c.name, c.role.String(), string(c.tenant), c.authMethod}, nil
+	me := Me{Name: c.name, Role: c.roleName(), Tenant: string(c.anyTenant()), By: c.authMethod}
+	if c.user != nil {
+		me.User, me.Client = c.user.User, c.user.ClientID
+	}
+	return me, nil
 }
 
 type callerContextKey struct{}
@@ -100,12 +112,18 @@ var transientOperations = []string{
 	"POST connectors/{connector}/try", "POST connectors/{connector}/preview",
 }
 
+// publishOperations share their entries in the audit log.
+var publishOperations = []string{"POST messages", "POST message-batches", "POST requests", "POST queues/{queue}/messages"}
+
+// operationOf returns the method and the path pattern of a request, without the prefix.
+func operationOf(r *http.Request) string { return strings.Replace(r.Pattern, prefix, "", 1) }
+
 // authenticate identifies the sender of a request. If that fails, it returns a *Failure to send as
 // the response.
 func (o *Options) authenticate(r *http.Request) (*caller, error) {
 	c := &caller{method: r.Method, path: r.URL.Path, remote: r.RemoteAddr}
-	c.isPublish = r.Method == http.MethodPost && strings.HasSuffix(r.Pattern, "/messages")
-	c.changesState = !slices.Contains(transientOperations, strings.Replace(r.Pattern, prefix, "", 1))
+	c.isPublish = r.Method == http.MethodPost && slices.Contains(publishOperations, operationOf(r))
+	c.changesState = !slices.Contains(transientOperations, operationOf(r))
 	given, ok := strings.CutPrefix(r.Header.Get("Authorization"), "Bearer ")
 	if !ok && o.Token == "" {
 		if err := checkLocal(r); err != nil {
@@ -117,7 +135,10 @@ func (o *Options) authenticate(r *http.Request) (*caller, error) {
 	if !ok {
 		return c, &Failure{Message: "a bearer token is required: send admin.token, an API key or a login token", Code: "login", status: http.StatusUnauthorized}
 	}
-	if o.applyLogin(r.Context(), c, given, o.logins.find(hashToken(given))) || o.applyKey(c, given) {
+	if k := o.findKey(given); k != nil {
+		return c, o.applyKey(c, k)
+	}
+	if o.applyLogin(r.Context(), c, given, o.logins.find(hashToken(given))) {
 		return c, nil
 	}
 	return c, o.authenticateToken(r.Context(), c, given)
@@ -225,17 +246,13 @@ func (o *Options) authorize(r *http.Request, least Role) (*caller, error) {
 	}
 	c, err := o.authenticate(r)
 	if conn, ok := r.Context().Value(connContextKey{}).(net.Conn); ok && err == nil {
-		if c.tenant == "" {
-			o.conns.MarkAuthenticated(conn)
-		} else {
-			o.conns.MarkLowPriority(conn)
-		}
+		c.isConnProtected = o.conns.markAuthenticated(conn, c)
 	}
 	if least == Anyone {
 		return &caller{method: c.method, path: c.path, remote: c.remote}, nil
 	}
-	if err == nil && c.tenant != "" {
-		err = cmp.Or(checkTenantRequest(c.tenant, r), o.checkSuspension(c.tenant, r))
+	if err == nil {
+		err = o.checkKeyRequest(c, r)
 	}
 	if err == nil && c.role < least {
 		err = &Failure{Message: "this request requires the role " + least.String() + ", but your role is " + c.role.String(), Code: "role", status: http.StatusForbidden}

@@ -198,6 +198,8 @@ func (a *api) registerClientEndpoints() {
 	registerJSON(a, endpoint{request: "GET " + s, role: Viewer, summary: "List clients with a persistent session"}, a.clients(true))
 	registerAction(a, endpoint{request: "DELETE " + s + "/{client}", role: Operator, summary: "Delete a session with its queued messages, and disconnect the client"}, a.disconnect(true))
 	registerJSON(a, endpoint{request: "POST " + s + "/{client}/purge", role: Operator, summary: "Delete the queued messages of a session, and keep its subscriptions and its connection"}, a.purgeSession)
+	registerJSON(a, endpoint{request: "GET " + s + "/{client}/messages", role: Viewer, summary: "List the oldest 10,000 unacknowledged messages of a session with their payloads"}, a.listSessionMessages)
+	registerAction(a, endpoint{request: "DELETE " + s + "/{client}/messages/{message}", role: Operator, summary: "Cancel one waiting message of a session"}, a.cancelSessionMessage)
 	registerJSON(a, endpoint{request: "GET " + prefix + "subscriptions", role: Viewer, summary: "List subscriptions by client, topic filter or matching topic"}, a.subscriptions)
 	registerJSON(a, endpoint{request: "GET " + prefix + "usage", role: Viewer, summary: "List quota usage per client, per user and per quota; entries with no usage are omitted"}, a.usage)
 	registerJSON(a, endpoint{request: "GET " + prefix + "refusals", role: Viewer, summary: "List recent client errors and refusals with their reasons, newest first"}, a.refusals)

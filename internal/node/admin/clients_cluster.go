@@ -35,8 +35,10 @@ type clientsRPCRequest struct {
 	Client     string
 	Suggests   bool // list the tenants that have a client with this ID
 	Disconnect bool
-	Ends       bool // if Disconnect is set, also delete the client's session
-	Purge      bool `json:",omitempty"` // delete the session's queued messages
+	Ends       bool   // if Disconnect is set, also delete the client's session
+	Purge      bool   `json:",omitempty"` // delete the session's queued messages
+	Messages   bool   `json:",omitempty"` // list a page of the session's messages
+	Cancel     string `json:",omitempty"` // delete the queued message with this name
 }
 
 type subscriptionQuery struct{ Client, Filter, Topic string }
@@ -46,9 +48,10 @@ type clientsRPCResponse struct {
 	Batch         []byte `json:",omitempty"` // replaces Clients; see encodeClientBatch
 	Subscriptions Page[Subscription]
 	Client        *ClientDetail
-	InTenants     []string `json:",omitempty"`
+	Messages      *Page[SessionMessage] `json:",omitempty"`
+	InTenants     []string              `json:",omitempty"`
 	Found         bool
-	Dropped       uint64 `json:",omitempty"` // number of messages that Purge has deleted
+	Dropped       uint64 `json:",omitempty"` // number of messages that Purge or Cancel has deleted
 	// Uncommitted means that the node could not confirm that a session's change was committed.
 	Uncommitted bool `json:",omitempty"`
 	// Shards is the bit mask of the session shards that the node served throughout the request.
@@ -102,6 +105,14 @@ func (nc *NodeComponents) handleClientsRPC(ctx context.Context, q *clientsRPCReq
 		defer cancel()
 		dropped, found, err := nc.Broker.PurgeSession(limited, q.Client)
 		a.Dropped, a.Found, a.Uncommitted = uint64(dropped), found, err != nil
+	case q.Cancel != "":
+		limited, cancel := context.WithTimeout(ctx, peerRPCTimeout-time.Second/2)
+		defer cancel()
+		dropped, found, err := nc.Broker.CancelMessage(limited, q.Client, q.Cancel)
+		a.Dropped, a.Found, a.Uncommitted = uint64(dropped), found, err != nil
+	case q.Messages:
+		a.Messages = new(Page[SessionMessage])
+		*a.Messages, a.Found, err = nc.localSessionMessages(q.Client, q.After, q.Limit)
 	default:
 		a.Client = nc.localClient(q.Client)
 		if q.Suggests && a.Client == nil {
@@ -371,7 +382,7 @@ func (q *clientsRPCRequest) changeOutcome(responses []nodeResponse[clientsRPCRes
 		}
 		found = found || r.value.Found
 	}
-	if len(missing) == 0 || found && (!q.Ends && !q.Purge || q.uncoveredShards(responses) == 0) {
+	if len(missing) == 0 || found && (!q.Ends && !q.Purge && q.Cancel == "" || q.uncoveredShards(responses) == 0) {
 		return found, nil
 	}
 	return false, &Failure{

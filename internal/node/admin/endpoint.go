@@ -189,13 +189,18 @@ func (b *reauthorizedBody) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// slotsFor returns the semaphores that a large body needs, in order. Slow uploads by one role or
-// tenant cannot block the others.
+// slotsFor returns the semaphores that a large body needs, in order. Slow uploads by one role,
+// tenant or narrow key cannot block the others.
 func (a *api) slotsFor(who *caller) []chan struct{} {
-	if who.tenant == "" {
+	var owner any = who.anyTenant()
+	switch {
+	case who.anyTenant() != "":
+	case who.user != nil || who.provisioner != nil:
+		owner = who.name
+	default:
 		return []chan struct{}{a.largeBodySlots[who.role]}
 	}
-	own, _ := a.slotOfTenant.LoadOrStore(who.tenant, make(chan struct{}, 1))
+	own, _ := a.slotOfTenant.LoadOrStore(owner, make(chan struct{}, 1))
 	return []chan struct{}{own.(chan struct{}), a.tenantSlots}
 }
 

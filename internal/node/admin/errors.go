@@ -47,6 +47,11 @@ func Conflict(err error) error {
 	return &Failure{Message: err.Error(), Code: "conflict", status: http.StatusConflict}
 }
 
+// forbidden returns a Failure with status 403 Forbidden.
+func forbidden(format string, args ...any) error {
+	return &Failure{Message: fmt.Sprintf(format, args...), Code: "role", status: http.StatusForbidden}
+}
+
 // NotFound returns a Failure with status 404 Not Found.
 func NotFound(format string, args ...any) error {
 	return &Failure{Message: fmt.Sprintf(format, args...), Code: "not_found", status: http.StatusNotFound}
@@ -92,6 +97,7 @@ var errorStatuses = []struct {
 }{
 	{catalog.ErrNotFound, http.StatusNotFound, "not_found"},
 	{queues.ErrNoSource, http.StatusNotFound, "not_found"},
+	{queues.ErrNotWaiting, http.StatusNotFound, "not_found"},
 	{queues.ErrNoDeadLetter, http.StatusNotFound, "not_found"},
 	{partition.ErrNoGroup, http.StatusNotFound, "not_found"},
 	{catalog.ErrName, http.StatusBadRequest, "invalid"},

@@ -213,10 +213,12 @@ func (a *api) logout(ctx context.Context, _ *struct{}) error {
 }
 
 // roleGroups maps user groups to admin API roles, most privileged first.
-var roleGroups = []struct {
+var roleGroups = []roleGroup{{rules.AdminGroup, Admin}, {rules.OperatorGroup, Operator}, {rules.ViewerGroup, Viewer}}
+
+type roleGroup struct {
 	group string
 	role  Role
-}{{rules.AdminGroup, Admin}, {rules.OperatorGroup, Operator}, {rules.ViewerGroup, Viewer}}
+}
 
 // passwordLoginProof records the identity behind a password login, so that each request can check
 // that the identity is still valid. The admin API and MQTT clients share the same users.

@@ -60,6 +60,7 @@ func (h *PeerRPCHandlers) Methods() []mesh.RPCMethod {
 		mesh.NewLateBoundRPCMethod(&h.components, membership.ErrStarting, "EndBackoff", (*NodeComponents).localEndBackoff),
 		mesh.NewLateBoundRPCMethod(&h.components, membership.ErrStarting, "CountLogins", (*NodeComponents).localCountLogins),
 		mesh.NewLateBoundRPCMethod(&h.components, membership.ErrStarting, "UserMessages", (*NodeComponents).localUserMessages),
+		mesh.NewRPCMethod("ReplyTopic", h.handleReplyTopicRPC),
 		mesh.NewRPCMethod("Audit", h.handleAuditRPC),
 		mesh.NewRPCMethod("Login", h.handleLoginRPC),
 		mesh.NewRPCMethod("Connectors", h.handleConnectorsRPC),

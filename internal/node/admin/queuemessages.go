@@ -36,13 +36,13 @@ type Message struct {
 
 // Publish is a request to store a message in a queue.
 type Publish struct {
-	Levels        string      `json:"levels"`
-	Payload       *string     `json:"payload"`
-	PayloadBase64 []byte      `json:"payload_base64"`
-	PartitionKey  string      `json:"partition_key"`
-	DedupID       string      `json:"dedup_id"`
-	Delay         string      `json:"delay"` // such as 5s or 2h
-	Properties    *Properties `json:"properties"`
+	Levels        string      `json:"levels,omitempty" doc:"Topic levels after the queue name."`
+	Payload       *string     `json:"payload,omitempty"`
+	PayloadBase64 []byte      `json:"payload_base64,omitempty"`
+	PartitionKey  string      `json:"partition_key,omitempty"`
+	DedupID       string      `json:"dedup_id,omitempty"`
+	Delay         string      `json:"delay,omitempty" doc:"A duration such as 5s, or a time such as 2027-03-01T06:00:00Z, before which the message is not delivered."`
+	Properties    *Properties `json:"properties,omitempty"`
 }
 
 // Stored is the position of a published message in its queue.
@@ -57,17 +57,18 @@ type Stored struct {
 const pageBytes = 1 << 20
 
 // optionalDate formats a reading of the node's clock as an API timestamp. It returns "" if ms is 0.
-func (a *api) optionalDate(ms int64) string {
+func (nc *NodeComponents) optionalDate(ms int64) string {
 	if ms == 0 {
 		return ""
 	}
-	return a.date(ms)
+	return nc.date(ms)
 }
 
 func (a *api) registerQueueMessageEndpoints() {
 	const q = prefix + "queues/{queue}/"
 	registerJSON(a, endpoint{request: "GET " + q + "messages", role: Viewer, summary: "Browse the messages in a queue without consuming them"}, a.peek)
 	registerJSON(a, endpoint{request: "POST " + q + "messages", noBarrier: true, role: Operator, summary: "Publish a message to a queue and wait until it is stored", status: http.StatusCreated, maxBodyBytes: maxLargeBody}, a.publish)
+	registerAction(a, endpoint{request: "DELETE " + q + "partitions/{partition}/messages/{offset}", role: Operator, summary: "Cancel one waiting message of a queue, for all consumer groups"}, a.cancelQueueMessage)
 	registerJSON(a, endpoint{request: "POST " + q + "redrive", role: Operator, summary: "Redrive the messages in a dead-letter queue (NAME.dlq), oldest first. Each message returns to the consumer group that failed to process it"}, a.redrive)
 	registerJSON(a, endpoint{request: "POST " + q + "discard", role: Operator, summary: "Delete selected dead letters"}, a.discard)
 }
@@ -147,7 +148,7 @@ func (a *api) publish(ctx context.Context, in *struct {
 	if err != nil {
 		return out, err
 	}
-	m, err := in.Body.message(q.Name, a.Queues.Clock().Now())
+	m, err := a.encodeQueueMessage(&in.Body, q.Name)
 	if err != nil {
 		return out, err
 	}
@@ -158,10 +159,10 @@ func (a *api) publish(ctx context.Context, in *struct {
 	return Stored{number, o.Offset, o.Status == partition.Duplicate}, err
 }
 
-// message converts the request to a queue message. The argument now is the current time on the
-// node's clock, in milliseconds. Expiry and delay are relative to that time. The user properties
+// encodeQueueMessage converts a request to a message for the named queue. The user properties
 // "partition-key", "dedup-id" and "delay" have the same meaning as over MQTT.
-func (publish *Publish) message(name string, now int64) (*partition.Message, error) {
+func (a *api) encodeQueueMessage(publish *Publish, name string) (*partition.Message, error) {
+	now := a.Queues.Clock().Now()
 	m := &partition.Message{Topic: []byte(publish.Levels), Payload: publish.PayloadBase64, QoS: 1}
 	if publish.Payload != nil {
 		if publish.PayloadBase64 != nil {
@@ -197,11 +198,9 @@ func (publish *Publish) message(name string, now int64) (*partition.Message, err
 		case "dedup-id":
 			m.Dedup = partition.DedupOf(value)
 		case "delay":
-			d, err := time.ParseDuration(string(value))
-			if err != nil || d < 0 {
-				return nil, Invalid("invalid delay %q: must be a duration such as 5s or 2h", value)
+			if m.NotBefore, err = a.Queues.ParseDelay(string(value), now); err != nil {
+				return nil, Invalid("invalid delay %q: %v", value, err)
 			}
-			m.NotBefore = now + d.Milliseconds()
 		}
 	}
 	return m, nil
@@ -224,6 +223,18 @@ func (publish *Publish) properties() (*mqtt.Properties, error) {
 		return nil, Invalid("invalid message properties: %v", err)
 	}
 	return p, nil
+}
+
+func (a *api) cancelQueueMessage(ctx context.Context, in *struct {
+	QueueParams
+	Partition int    `path:"partition" minimum:"0"`
+	Offset    uint64 `path:"offset"`
+}) error {
+	q, err := a.findQueue(in.Queue)
+	if err != nil {
+		return err
+	}
+	return q.Cancel(ctx, queues.MessageID{Partition: in.Partition, Offset: in.Offset})
 }
 
 // Redriven is the response to a redrive request.

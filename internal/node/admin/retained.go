@@ -23,6 +23,7 @@ type RetainedTopic struct {
 	Topic   string `json:"topic"`
 	QoS     int    `json:"qos"`
 	Bytes   int    `json:"bytes" doc:"Size of the topic, properties and payload, in bytes."`
+	Time    string `json:"time,omitempty" format:"date-time" doc:"When the message was published. Omitted if it was imported, or stored by an earlier version."`
 	Expires string `json:"expires,omitempty" format:"date-time"`
 }
 
@@ -50,7 +51,7 @@ const maxScannedPerRequest = 50_000
 func (a *api) registerRetainedEndpoints() {
 	const r = prefix + "retained"
 	registerJSON(a, endpoint{request: "GET " + r, role: Viewer, summary: "List one level of the topic tree of retained messages"}, a.listRetainedLevels)
-	registerJSON(a, endpoint{request: "GET " + r + "/messages", role: Viewer, summary: "List retained messages that match a topic filter"}, a.listRetained)
+	registerJSON(a, endpoint{request: "GET " + r + "/messages", role: Viewer, summary: "List the retained messages that match a topic filter, with their payloads, in no particular order"}, a.listRetained)
 	registerJSON(a, endpoint{request: "GET " + r + "/message", role: Viewer, summary: "Get the retained message of a topic"}, a.retainedMessage)
 	registerJSON(a, endpoint{request: "DELETE " + r, role: Operator, summary: "Clear retained messages that match a topic filter, up to 10,000 per request"}, a.clearRetained)
 }
@@ -95,51 +96,100 @@ func (f *FilterParams) check() error {
 	return nil
 }
 
-func (a *api) listRetained(_ context.Context, in *struct {
+// authorizeRetainedRead returns the global form of the caller's filter, and a function that selects
+// the messages that the caller may read.
+func (a *api) authorizeRetainedRead(who *caller, filter string) (global string, mayRead func(*message.Message) bool, err error) {
+	if who.user == nil {
+		return filter, func(*message.Message) bool { return true }, nil
+	}
+	mayRead, err = a.Broker.Access.AuthorizeRetainedRead(who.user.ClientIdentity, who.user.rights, filter)
+	if err != nil {
+		return "", nil, forbidden("the user may not subscribe to %s", filter)
+	}
+	return who.user.Tenant.Filter(filter), mayRead, nil
+}
+
+func (a *api) listRetained(ctx context.Context, in *struct {
 	FilterParams
 	Paging
-}) (page Page[RetainedTopic], err error) {
+	Payloads bool `query:"payloads" default:"true" doc:"Whether to return payloads and properties. A page then ends early once it holds 1 MiB of messages."`
+}) (page Page[RetainedMessage], err error) {
 	if err := in.check(); err != nil {
 		return page, err
 	}
-	c := a.Broker.Retained.Store().Walk(in.Filter)
+	who, store := callerFromContext(ctx), a.Broker.Retained.Store()
+	filter, mayRead, err := a.authorizeRetainedRead(who, in.Filter)
+	if err != nil {
+		return page, err
+	}
+	c, isValid := store.Walk(filter), true
 	if in.After != "" {
-		var ok bool
-		c, ok = a.Broker.Retained.Store().Resume(in.Filter, in.After)
-		if !ok {
-			return page, Invalid(`invalid cursor %q in parameter "after"; use the value of "next" from the previous page`, in.After)
+		c, isValid = store.Resume(filter, in.After)
+	}
+	if !isValid {
+		return page, Invalid(`invalid cursor %q in parameter "after"; use the value of "next" from the previous page`, in.After)
+	}
+	page.Items = []RetainedMessage{}
+	found, size := make([]retained.WalkResult, in.Limit+1), 0
+	for ctx.Err() == nil {
+		n, done := c.Find(maxScannedPerRequest, found)
+		for i := range n {
+			var m message.Message // its slices alias an immutable record
+			if !found[i].Lend(a.Clock.Now(), &m) || !mayRead(&m) {
+				continue
+			}
+			if len(page.Items) == in.Limit || in.Payloads && size >= pageBytes {
+				page.Next = retained.PositionOf(m.Topic)
+				return page, nil
+			}
+			page.Items, size = append(page.Items, a.describeRetained(who, &m, in.Payloads)), size+m.Size()
+		}
+		switch {
+		case done:
+			return page, nil
+		case who.user == nil: // the position could show a user a topic that it may not read
+			page.Next = c.Position()
+			return page, nil
 		}
 	}
-	found := make([]retained.WalkResult, in.Limit)
-	n, done := c.Find(maxScannedPerRequest, found)
-	page.Items = []RetainedTopic{}
-	for i := range n {
-		var m message.Message
-		if found[i].Lend(a.Clock.Now(), &m) {
-			page.Items = append(page.Items, a.describeRetained(&m))
-		}
-	}
-	if !done {
-		page.Next = c.Position()
-	}
-	return page, nil
+	return page, ctx.Err()
 }
 
-func (a *api) describeRetained(m *message.Message) RetainedTopic {
-	return RetainedTopic{Topic: string(m.Topic), QoS: int(m.QoS), Bytes: m.Size(), Expires: a.optionalDate(m.Expires)}
+// describeRetained converts m to the names that who uses. The result may alias the bytes of m.
+func (a *api) describeRetained(who *caller, m *message.Message, withPayload bool) (out RetainedMessage) {
+	t := who.userTenant()
+	inTopic, inProps := t.Overhead(m)
+	out.RetainedTopic = RetainedTopic{
+		Topic: string(t.LocalTopic(m.Topic)), QoS: int(m.QoS), Bytes: m.Size() - inTopic - inProps, Time: a.optionalDate(m.Stamp.Time()), Expires: a.optionalDate(m.Expires),
+	}
+	if withPayload {
+		out.Properties = PropertiesIn(message.AppendWithoutPath(nil, t.AppendLocalProps(nil, m.Props)))
+		out.Payload, out.PayloadBase64 = PayloadOf(m.Payload)
+	}
+	return out
 }
 
-func (a *api) retainedMessage(_ context.Context, in *struct {
+func (a *api) retainedMessage(ctx context.Context, in *struct {
 	Topic string `query:"topic" required:"true"`
 }) (out RetainedMessage, err error) {
-	m := a.Broker.Retained.Store().Get([]byte(in.Topic), a.Clock.Now())
+	who, notFound := callerFromContext(ctx), NotFound("%q has no retained message", in.Topic)
+	if topic.ValidateName([]byte(in.Topic), 0) != nil {
+		return out, notFound
+	}
+	name, mayRead, err := a.authorizeRetainedRead(who, in.Topic)
+	if err != nil {
+		return out, err
+	}
+	m := a.Broker.Retained.Get([]byte(name))
 	if m == nil {
-		return out, NotFound("%q has no retained message", in.Topic)
+		return out, notFound
 	}
 	defer m.Release()
-	out = RetainedMessage{RetainedTopic: a.describeRetained(m), Properties: PropertiesIn(m.Props)}
-	text, binary := PayloadOf(m.Payload)
-	out.Payload, out.PayloadBase64 = text, bytes.Clone(binary)
+	if !mayRead(m) {
+		return out, notFound
+	}
+	out = a.describeRetained(who, m, true)
+	out.PayloadBase64 = bytes.Clone(out.PayloadBase64)
 	return out, nil
 }
 

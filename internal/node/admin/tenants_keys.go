@@ -13,24 +13,26 @@ import (
 // tenantOperations lists all that a tenant's API key may request, with the parameter that must name
 // something of the tenant. If there is no such parameter, the handler applies caller.tenant.
 var tenantOperations = map[string]string{
-	"GET me": "", "GET tenants": "", "GET tenants/{tenant}": "tenant", "GET queues": "", "POST messages": "",
+	"GET me": "", "GET tenants": "", "GET tenants/{tenant}": "tenant", "GET queues": "",
+	"POST messages": "", "POST message-batches": "", "POST requests": "",
 
 	"GET clients": "id", "GET client-batches": "id", "GET sessions": "id", "GET subscriptions": "client",
 	"GET clients/{client}": "client", "GET clients/{client}/connections": "client", "DELETE clients/{client}": "client", "DELETE sessions/{client}": "client",
-	"POST sessions/{client}/purge": "client",
+	"POST sessions/{client}/purge": "client", "GET sessions/{client}/messages": "client", "DELETE sessions/{client}/messages/{message}": "client",
 
 	"GET retained": "under", "GET retained/messages": "filter", "GET retained/message": "topic", "DELETE retained": "filter",
 	"GET history/messages": "filter", "GET history/retained": "filter",
 
 	"GET queues/{queue}": "queue", "GET queues/{queue}/partitions": "queue", "GET queues/{queue}/messages": "queue",
-	"POST queues/{queue}/pause": "queue", "POST queues/{queue}/resume": "queue", "POST queues/{queue}/purge": "queue",
+	"DELETE queues/{queue}/partitions/{partition}/messages/{offset}": "queue",
+	"POST queues/{queue}/pause":                                      "queue", "POST queues/{queue}/resume": "queue", "POST queues/{queue}/purge": "queue",
 	"GET queues/{queue}/groups": "queue", "DELETE queues/{queue}/groups/{group}": "queue", "POST queues/{queue}/groups/{group}/seek": "queue",
 }
 
 // checkTenantRequest returns a *Failure unless a key of the tenant may send r. It limits a list of
 // all clients to those of the tenant.
 func checkTenantRequest(t tenant.ID, r *http.Request) error {
-	parameter, listed := tenantOperations[strings.Replace(r.Pattern, prefix, "", 1)]
+	parameter, listed := tenantOperations[operationOf(r)]
 	query := r.URL.Query()
 	switch name := cmp.Or(r.PathValue(parameter), query.Get(parameter)); {
 	case !listed:

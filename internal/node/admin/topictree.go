@@ -38,7 +38,6 @@ type PastTopic struct {
 
 func (a *api) registerTopicEndpoints() {
 	registerJSON(a, endpoint{request: "GET " + prefix + "history/topics", role: Viewer, summary: "Browse the topic tree of the message history, with each topic's last message at a point in time"}, a.topicTree)
-	registerJSON(a, endpoint{request: "POST " + prefix + "messages", noBarrier: true, role: Operator, summary: "Publish a message to a topic, and report whether it has a receiver", maxBodyBytes: maxLargeBody}, a.publishToTopic)
 }
 
 func (a *api) topicTree(ctx context.Context, in *struct {

@@ -90,7 +90,7 @@ var reasons = [Reasons]struct {
 	QueueFiltered: {"queue_filtered", "excluded by filter", true,
 		"A message in a work queue did not match the filter of any consumer group, and gave way at a limit."},
 	SessionPurged: {"session_purged", "session purged", true,
-		"An operator purged the subscriber's session before the message was delivered."},
+		"An operator purged the subscriber's session, or canceled the message, before it was delivered."},
 	SessionShareFull: {"session_share_full", "sessions at their share", false,
 		"The persistent sessions together had reached their share of the disk or their memory budget, and this session had the longest queue of the heaviest user."},
 	SessionAbandoned: {"session_abandoned", "session abandoned", false,

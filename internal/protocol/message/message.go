@@ -40,7 +40,7 @@ type Message struct {
 	Stamp NodeTimestamp
 	// Author identifies the publisher of a message that may be delivered later, so that the
 	// publisher can be authorized again at that time. It is empty if the publisher is unrestricted.
-	// A PurgeMark may precede it.
+	// A Watch and a PurgeMark may precede it.
 	Author string
 	// QoS is the QoS at which the message was published.
 	QoS uint8

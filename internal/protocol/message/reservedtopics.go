@@ -7,13 +7,14 @@ import (
 
 // These prefixes begin the topic names and filters that have a meaning to the broker.
 const (
-	SysPrefix      = "$SYS/"      // statistics of a node
-	SharePrefix    = "$share/"    // shared subscriptions (MQTT 5.0, section 4.8.2)
-	QueuePrefix    = "$queue/"    // durable queues
-	StreamPrefix   = "$stream/"   // reading a queue without consuming it
-	HistoryPrefix  = "$history/"  // replays of the message history
-	EventPrefix    = "$events/"   // client and node events
-	PresencePrefix = "$presence/" // statuses of clients
+	SysPrefix      = "$SYS/"        // statistics of a node
+	SharePrefix    = "$share/"      // shared subscriptions (MQTT 5.0, section 4.8.2)
+	QueuePrefix    = "$queue/"      // durable queues
+	StreamPrefix   = "$stream/"     // reading a queue without consuming it
+	HistoryPrefix  = "$history/"    // replays of the message history
+	EventPrefix    = "$events/"     // client and node events
+	PresencePrefix = "$presence/"   // statuses of clients
+	DeliveryPrefix = "$deliveries/" // delivery events
 )
 
 // Reserved reports whether a topic name or filter is in a namespace reserved by the server: $SYS,

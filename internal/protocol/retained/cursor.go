@@ -25,10 +25,7 @@ func (s *Store) Walk(filter string) *Cursor {
 	c := &Cursor{store: s, filter: filter, from: appendStartKey(filter, nil)}
 	if matchesSingleShard(filter) {
 		c.singleShard = true
-		sh := s.shard([]byte(filter))
-		for &s.shards[c.shard] != sh {
-			c.shard++
-		}
+		c.shard = shardOf([]byte(filter))
 	}
 	return c
 }

@@ -12,15 +12,16 @@ import (
 //
 //	topic length  uvarint
 //	topic
-//	flags         1 byte: QoS in bits 0 and 1, hasRetain, hasExpiry, hasAuthor
+//	flags         1 byte: QoS in bits 0 and 1, hasRetain, hasExpiry, hasAuthor, hasStamp
 //	expires       8 bytes, little endian, Unix milliseconds; only with hasExpiry
+//	stamp         8 bytes, little endian; only with hasStamp
 //	sender        uvarint
 //	author length uvarint, only with hasAuthor, and the author
 //	props length  uvarint
 //	props
 //	payload       the rest
 //
-// A 64-byte payload with a 20-byte topic takes 94 bytes. The topic comes first because the tree
+// A 64-byte payload with a 20-byte topic takes 102 bytes. The topic comes first because the tree
 // compares it on every lookup.
 type record []byte
 
@@ -29,6 +30,7 @@ const (
 	hasRetain = 0x04
 	hasExpiry = 0x08
 	hasAuthor = 0x10
+	hasStamp  = 0x20
 )
 
 func newRecord(m *message.Message) record {
@@ -42,6 +44,10 @@ func newRecord(m *message.Message) record {
 		flags |= hasExpiry
 		size += 8
 	}
+	if m.Stamp != 0 {
+		flags |= hasStamp
+		size += 8
+	}
 	if m.Author != "" {
 		flags |= hasAuthor
 		size += uvarintLen(uint64(len(m.Author))) + len(m.Author)
@@ -51,6 +57,9 @@ func newRecord(m *message.Message) record {
 	r = append(r, flags)
 	if m.Expires != 0 {
 		r = binary.LittleEndian.AppendUint64(r, uint64(m.Expires))
+	}
+	if m.Stamp != 0 {
+		r = binary.LittleEndian.AppendUint64(r, uint64(m.Stamp))
 	}
 	r = binary.AppendUvarint(r, m.Sender)
 	if m.Author != "" {
@@ -122,6 +131,11 @@ func (r record) lend(m *message.Message) {
 	m.Expires = 0
 	if flags&hasExpiry != 0 {
 		m.Expires = int64(binary.LittleEndian.Uint64(rest))
+		rest = rest[8:]
+	}
+	m.Stamp = 0
+	if flags&hasStamp != 0 {
+		m.Stamp = message.NodeTimestamp(binary.LittleEndian.Uint64(rest))
 		rest = rest[8:]
 	}
 	sender, w := binary.Uvarint(rest)

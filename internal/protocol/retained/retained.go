@@ -22,9 +22,10 @@ package retained
 import (
 	"bytes"
 	"errors"
-	"hash/maphash"
 	"sync"
 	"sync/atomic"
+
+	"github.com/cespare/xxhash/v2"
 
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/protocol/presence"
@@ -58,7 +59,6 @@ type Store struct {
 
 	tenants tenantUsage
 
-	seed   maphash.Seed
 	shards [shardCount]shard
 
 	sweep expirySweep
@@ -77,7 +77,7 @@ type shard struct {
 
 // New returns an empty store.
 func New(limits Limits) *Store {
-	s := &Store{seed: maphash.MakeSeed()}
+	s := new(Store)
 	s.limits.Store(&limits)
 	s.tenants.byTenant = map[tenant.ID]Amount{}
 	return s
@@ -256,12 +256,15 @@ func countExpiry(r record) int64 {
 }
 
 // shard returns the shard for topic, selected by a hash of its first two levels.
-func (s *Store) shard(topic []byte) *shard {
+func (s *Store) shard(topic []byte) *shard { return &s.shards[shardOf(topic)] }
+
+// shardOf is the same on every node and after a restart, so a Cursor.Position stays valid there.
+func shardOf(topic []byte) int {
 	end := len(topic)
 	if i := bytes.IndexByte(topic, '/'); i >= 0 {
 		if j := bytes.IndexByte(topic[i+1:], '/'); j >= 0 {
 			end = i + 1 + j
 		}
 	}
-	return &s.shards[maphash.Bytes(s.seed, topic[:end])%shardCount]
+	return int(xxhash.Sum64(topic[:end]) % shardCount)
 }

@@ -93,6 +93,9 @@ func (b *btree) first(from []byte) []byte {
 // Position returns the cursor's position as an opaque string for Store.Resume.
 func (c *Cursor) Position() string { return strconv.Itoa(c.shard) + ":" + string(c.from) }
 
+// PositionOf returns the position from which a walk continues with the given topic.
+func PositionOf(topic []byte) string { return strconv.Itoa(shardOf(topic)) + ":" + string(topic) }
+
 // Resume is like Walk but continues from the given position, which must come from Cursor.Position
 // for the same filter. It returns false if the position is not valid for the filter.
 func (s *Store) Resume(filter, place string) (c *Cursor, ok bool) {

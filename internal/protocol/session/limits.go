@@ -115,15 +115,18 @@ type Limits struct {
 	MaxFilterForms int
 
 	// Observer, if not nil, is notified of discarded messages.
-	Observer DropObserver
+	Observer Observer
 }
 
-// DropObserver is notified of each message that a session accepts and later discards. It is not
+// Observer is notified of each message that a session accepts and later discards. It is not
 // notified of the messages that Session.End discards. If Deliver or Lease does not accept a
 // message, the caller of that method must report the message.
-type DropObserver interface {
+type Observer interface {
 	// Dropped is called from a method of s. It may read s, but must not modify it or retain m.
 	Dropped(s *Session, m *message.Message, reason drop.Reason)
+	// Acknowledged is called like Dropped when the client confirms the receipt of a message that
+	// has a message.Watch. m may be a stub.
+	Acknowledged(s *Session, m *message.Message)
 }
 
 // QueueLimits returns the maximum number and size of a session's queued messages.

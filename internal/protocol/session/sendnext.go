@@ -15,7 +15,7 @@ import (
 // BeginPageIn.
 //
 // A message that expired in the queue or is too large for the client is reported to the
-// DropObserver and returned as Dropped with a nil message. If the result is Send, the session owns
+// Observer and returned as Dropped with a nil message. If the result is Send, the session owns
 // the returned message, which stays valid until the client acknowledges it.
 func (s *Session) Next(now int64) (Delivery, *message.Message, bool) {
 	o := s.out

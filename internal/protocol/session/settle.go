@@ -2,6 +2,7 @@ package session
 
 import (
 	"github.com/millrace-mq/millrace/internal/protocol/drop"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
@@ -38,6 +39,7 @@ func (s *Session) settle(id uint16, sl *inflightSlot, code mqtt.ReasonCode) Sett
 	if code.IsError() {
 		s.reportInflightDrop(id, sl, drop.Rejected)
 	} else {
+		s.reportReceipt(sl.m)
 		s.journalDrop(&sl.outboundMessage, id)
 	}
 	s.out.remove(id)
@@ -45,6 +47,13 @@ func (s *Session) settle(id uint16, sl *inflightSlot, code mqtt.ReasonCode) Sett
 	s.out.settled++
 	s.updateLoad()
 	return done
+}
+
+// reportReceipt notifies the Observer that the client has received m, which may be nil.
+func (s *Session) reportReceipt(m *message.Message) {
+	if m != nil && m.IsWatched() && s.limits.Observer != nil {
+		s.limits.Observer.Acknowledged(s, m)
+	}
 }
 
 // Puback processes a PUBACK from the client, which completes the delivery regardless of the reason
@@ -90,6 +99,7 @@ func (s *Session) Pubrec(id uint16, code mqtt.ReasonCode) (Pubrel, SettledDelive
 		if s.readRare().journal != nil && sl.number != 0 {
 			s.rare.journal.Received(sl.number, id)
 		}
+		s.reportReceipt(sl.m)
 		s.out.detachMessage(sl).Release()
 	}
 	s.out.markSent(id, sl)

@@ -56,7 +56,7 @@ func (t ID) OwnsGlobalEvent(name []byte) bool {
 // broker. Other names that begin with $, such as $aws, are ordinary.
 func IsBrokerName(name string) bool {
 	switch root, _ := firstLevel(name); root {
-	case "$events", "$presence", "$tenants", "$tenants-sys":
+	case "$events", "$presence", "$deliveries", "$tenants", "$tenants-sys":
 		return true
 	default:
 		return message.Reserved([]byte(root))

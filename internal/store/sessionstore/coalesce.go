@@ -47,7 +47,7 @@ func (s *Shard) coalesce(m *message.Message) bool {
 	if !w.enabled || len(s.mu.held) >= maxHeldTopics || w.held.Load()+size > maxHeldBytes {
 		return false
 	}
-	command := appendSizedRecord(append(make([]byte, 0, size+recordOverhead), opRetain), m, m.Sender)
+	command := appendRetainedRecord(append(make([]byte, 0, size+recordOverhead), opRetain), m)
 	offered := w.offered.Add(size)
 	if offered == size {
 		time.AfterFunc(coalesceWindow, s.set.endWindow)

@@ -93,9 +93,9 @@ func (p *proposal) retain(m *message.Message, version uint64) {
 	case len(m.Payload) == 0:
 		p.clear(m.Topic, version)
 	case version == 0:
-		p.data = appendSizedRecord(append(p.data, opRetain), m, m.Sender)
+		p.data = appendRetainedRecord(append(p.data, opRetain), m)
 	default:
-		p.data = appendSizedRecord(appendOp(p.data, opRetainAs, version), m, m.Sender)
+		p.data = appendRetainedRecord(appendOp(p.data, opRetainAs, version), m)
 	}
 }
 

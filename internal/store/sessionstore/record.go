@@ -72,6 +72,12 @@ func appendRecord(dst []byte, m *message.Message, sender uint64) []byte {
 func decodeRecord(b []byte, m *message.Message) error {
 	r := recordDecoder{wire.Decoder{Rest: b}}
 	flags := r.Byte()
+	m.Stamp = 0
+	if flags == stamped {
+		m.Stamp = message.NodeTimestamp(r.Uvarint())
+		r.Check(m.Stamp != 0)
+		flags = r.Byte()
+	}
 	m.QoS = flags & recordQoS
 	m.Retain = flags&recordRetain != 0
 	m.Expires = 0
@@ -108,6 +114,20 @@ func decodeRecord(b []byte, m *message.Message) error {
 // of a retained message, or by the publish time of an outbox message. A message record never starts
 // with this byte, because in a record it would mean QoS 3, which is invalid.
 const versioned = recordQoS
+
+// stamped is a marker like versioned. It begins the record of a retained message, and is followed
+// by its publish time. It is written from feature.Keep on.
+const stamped = versioned | recordExpires
+
+// appendRetainedRecord is like appendSizedRecord, and includes the publish time.
+func appendRetainedRecord(dst []byte, m *message.Message) []byte {
+	return appendSized(dst, func(b []byte) []byte {
+		if m.Stamp != 0 {
+			b = binary.AppendUvarint(append(b, stamped), uint64(m.Stamp))
+		}
+		return appendRecord(b, m, m.Sender)
+	})
+}
 
 // retainedWill is a marker byte like versioned. It starts a retained will in the outbox, and is
 // followed by the result of appendDisconnect.

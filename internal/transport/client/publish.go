@@ -117,6 +117,48 @@ func (c *Client) Start(ctx context.Context, p *mqtt.Publish) (*Token, error) {
 	return c.sendRegistered(t, p.Append(nil, c.o.Version))
 }
 
+// StartAll is like Start for several publishes, which share network writes. It returns the tokens
+// of those that it has sent, or has tried to send. An error concerns all the others.
+func (c *Client) StartAll(ctx context.Context, all []*mqtt.Publish) (tokens []*Token, err error) {
+	tokens = make([]*Token, 0, len(all))
+	var packets [][]byte
+	flush := func() {
+		if len(packets) == 0 {
+			return
+		}
+		err := c.write(packets...)
+		if err != nil { // the stream may end within a packet
+			c.fail(err)
+			c.conn.Close()
+		}
+		for _, t := range tokens[len(tokens)-len(packets):] {
+			if t.qos == 0 {
+				t.finish(err)
+			}
+		}
+		packets = packets[:0]
+	}
+	defer flush()
+	for _, p := range all {
+		t := &Token{kind: mqtt.PUBLISH, qos: p.QoS, done: make(chan struct{})}
+		if p.QoS > 0 {
+			if len(c.window) == cap(c.window) {
+				flush()
+			}
+			if err := c.acquireWindow(ctx); err != nil {
+				return tokens, err
+			}
+			if err := c.register(t); err != nil {
+				<-c.window
+				return tokens, err
+			}
+			p.PacketID = t.id
+		}
+		tokens, packets = append(tokens, t), append(packets, p.Append(nil, c.o.Version))
+	}
+	return tokens, nil
+}
+
 // Resume retransmits a QoS 1 or 2 publish that was left incomplete by an earlier connection of the
 // same session. It sends a duplicate PUBLISH with the original packet identifier. If the parameter
 // released is true (see Token.Released), it sends only PUBREL instead (MQTT section 4.4). Call

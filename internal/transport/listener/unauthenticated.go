@@ -51,18 +51,20 @@ func (u *UnauthenticatedConns) Add(c net.Conn) {
 }
 
 // MarkAuthenticated exempts a connection from eviction, unless the maximum number of connections is
-// already exempt.
-func (u *UnauthenticatedConns) MarkAuthenticated(c net.Conn) { u.exempt(c, u.reserve) }
+// already exempt. It reports whether the connection is exempt.
+func (u *UnauthenticatedConns) MarkAuthenticated(c net.Conn) bool { return u.exempt(c, u.reserve) }
 
 // MarkLowPriority is like MarkAuthenticated, but leaves half of the reserve to other connections.
-func (u *UnauthenticatedConns) MarkLowPriority(c net.Conn) { u.exempt(c, u.reserve/2) }
+func (u *UnauthenticatedConns) MarkLowPriority(c net.Conn) bool { return u.exempt(c, u.reserve/2) }
 
-func (u *UnauthenticatedConns) exempt(c net.Conn, reserve int) {
+func (u *UnauthenticatedConns) exempt(c net.Conn, reserve int) bool {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	if len(u.authenticated) < reserve && u.removeUnauthenticated(c) {
 		u.authenticated[c] = struct{}{}
 	}
+	_, isExempt := u.authenticated[c]
+	return isExempt
 }
 
 // Remove unregisters a connection that has closed.

@@ -1,0 +1,83 @@
+package admin
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"github.com/millrace-mq/millrace/internal/broker"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/internal/store/feature"
+)
+
+// SessionMessage is a message that a client has not acknowledged yet.
+type SessionMessage struct {
+	ID            string      `json:"id" doc:"Identifies the message within its session."`
+	State         string      `json:"state" enum:"waiting,in_flight" doc:"Only a waiting message can be canceled. One that is in flight has been sent."`
+	Topic         string      `json:"topic"`
+	QoS           int         `json:"qos"`
+	Expires       string      `json:"expires,omitempty" format:"date-time"`
+	DeliveryID    string      `json:"delivery_id,omitempty" doc:"Set if the publisher has asked for this client's delivery events."`
+	Payload       *string     `json:"payload,omitempty" doc:"Payload as text. If it is not valid UTF-8, payload_base64 is set instead."`
+	PayloadBase64 []byte      `json:"payload_base64,omitempty"`
+	Properties    *Properties `json:"properties,omitempty"`
+}
+
+func (nc *NodeComponents) localSessionMessages(client, after string, limit int) (page Page[SessionMessage], found bool, err error) {
+	list, hasMore, found, err := nc.Broker.ListWaiting(client, &broker.WaitingQuery{After: after, Limit: limit, MaxBytes: pageBytes})
+	page.Items = make([]SessionMessage, len(list))
+	for i, m := range list {
+		item := SessionMessage{
+			ID: m.Name, State: "waiting", Topic: string(m.Topic), QoS: int(m.QoS), Expires: nc.optionalDate(m.Expires), DeliveryID: m.DeliveryID,
+			Properties: PropertiesIn(message.AppendWithoutPath(nil, m.Props)),
+		}
+		if m.IsSent {
+			item.State = "in_flight"
+		}
+		item.Payload, item.PayloadBase64 = PayloadOf(m.Payload)
+		if page.Items[i] = item; hasMore {
+			page.Next = m.Name
+		}
+	}
+	return page, found, err
+}
+
+// callSessionOwner sends a request about the messages of a session, and returns the response of the
+// node that has it.
+func (a *api) callSessionOwner(ctx context.Context, q *clientsRPCRequest) (*clientsRPCResponse, error) {
+	if !a.Replicas.Allows(feature.Keep) { // an older node would ignore the request
+		return nil, fmt.Errorf("%w: single messages of a session are available once all nodes are upgraded", feature.ErrNotEnabled)
+	}
+	responses, missing, err := a.callOwners(ctx, "", q)
+	if err != nil {
+		return nil, err
+	}
+	if found, err := q.changeOutcome(responses, missing); err != nil {
+		return nil, err
+	} else if !found {
+		return nil, a.explainMissingClient(ctx, q.Client)
+	}
+	return responses[slices.IndexFunc(responses, func(r nodeResponse[clientsRPCResponse]) bool { return r.value.Found })].value, nil
+}
+
+func (a *api) listSessionMessages(ctx context.Context, in *struct {
+	ClientParams
+	Paging
+}) (page Page[SessionMessage], err error) {
+	owner, err := a.callSessionOwner(ctx, &clientsRPCRequest{Client: in.Client, Messages: true, After: in.After, Limit: in.Limit})
+	if err != nil {
+		return page, err
+	}
+	return *owner.Messages, nil
+}
+
+func (a *api) cancelSessionMessage(ctx context.Context, in *struct {
+	ClientParams
+	Message string `path:"message" doc:"The field 'id' of the message."`
+}) error {
+	owner, err := a.callSessionOwner(ctx, &clientsRPCRequest{Client: in.Client, Cancel: in.Message})
+	if err == nil && owner.Dropped == 0 {
+		return NotFound("message %s does not wait in this session; it may have been sent, or have expired", in.Message)
+	}
+	return err
+}

@@ -1,0 +1,160 @@
+package node
+
+import (
+	"net/http"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/millrace-mq/millrace/internal/config"
+	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/mqtt"
+	"github.com/millrace-mq/millrace/test/wire"
+)
+
+// listAccepted requests every operation of the API's description, and returns those for which the
+// token is not refused.
+func (r *reviewRig) listAccepted(token string) (accepted []string) {
+	description := decodeResponse[struct {
+		Paths map[string]map[string]struct{ Security []any }
+	}](r, "", "GET openapi.json")
+	description.Paths["/debug/pprof/"] = description.Paths["/api/v1/me"]
+	for path, methods := range description.Paths {
+		for method, operation := range methods {
+			method = strings.ToUpper(method)
+			status, _ := r.request(token, method+" "+regexp.MustCompile(`\{\w+}`).ReplaceAllString(path, "1"))
+			if len(operation.Security) > 0 && status != http.StatusForbidden {
+				accepted = append(accepted, method+" "+strings.TrimPrefix(path, "/api/v1/"))
+			}
+		}
+	}
+	return slices.Sorted(slices.Values(accepted))
+}
+
+const appRules = `rules:
+  - deny: all
+    users: app
+    topics: ["state/secret"]
+  - allow: all
+    users: app
+    topics: ["commands/#", "state/#"]
+    queues: jobs
+  - allow: all
+    users: [anna, backend]
+`
+
+func newRigWithAppRules(t *testing.T) *reviewRig {
+	return newReviewRig(t, func(r *reviewRig, c *config.Config) {
+		c.Access.Rules, c.Limits.RefusalDelay, c.Admin.Pprof = r.write("rules.yaml", appRules), 0, true
+		c.Access.CertificateUser = "none"
+	})
+}
+
+func TestUserKeyGetsNoMoreThanItsUser(t *testing.T) {
+	r := newRigWithAppRules(t)
+	r.putUser("app", `"groups": []`)
+	token := r.requestToken(`POST keys/app {"role": "user", "user": "app"}`)
+	want := "GET me, GET retained/message, GET retained/messages, POST message-batches, POST messages, POST requests"
+	if got := strings.Join(r.listAccepted(token), ", "); got != want {
+		t.Errorf("the key may request %s", got)
+	}
+	overMQTT := r.joinDevice("app", "app")
+	for _, topic := range []string{"state/a", "state/secret", "other", "$queue/jobs", "$queue/other", "$events/x", "$tenants/a/state/a"} {
+		isAllowed := !tryPublish(overMQTT, topic).IsError()
+		message := `{"topic": "` + topic + `"`
+		for _, line := range []string{
+			"POST messages " + message + "}", `POST message-batches {"messages": [` + message + "}]}", "POST requests " + message + `, "wait": "stored"}`,
+		} {
+			if status, body := r.request(token, line); (status == http.StatusOK && !strings.Contains(body, "rejected")) != isAllowed {
+				t.Errorf("%s: got %d %s, but over MQTT, allowed is %v", line, status, body, isAllowed)
+			}
+		}
+	}
+	for _, fields := range []string{`"client": "d", "wait": "acknowledged"`, `"client": "d", "wait": "stored"`, `"reply_topic": "state/secret"`, `"wait": "reply"`} {
+		if got := r.startRequest(token, `"topic": "commands/d", `+fields)("rejected"); got.ReasonCode != int(mqtt.NotAuthorized) {
+			t.Errorf("%s: got %+v", fields, got)
+		}
+	}
+
+	device := r.joinDevice("anna", "d")
+	for _, topic := range []string{"state/a", "state/secret", "state/z", "other"} {
+		device.Publish(wire.Publish{Topic: topic, Payload: "x", QoS: 1, Retain: true})
+	}
+	var topics []string
+	for after := ""; len(topics) < 5; {
+		page := decodeResponse[admin.Page[admin.RetainedMessage]](r, token, "GET retained/messages?limit=1&filter=state/%23"+after)
+		topics, after = append(topics, page.Items[0].Topic), "&after="+page.Next
+		if strings.Contains(page.Next, "secret") {
+			t.Errorf("the cursor %s shows a topic that the user may not read", page.Next)
+		} else if page.Next == "" {
+			break
+		}
+	}
+	if slices.Sort(topics); strings.Join(topics, " ") != "state/a state/z" {
+		t.Errorf("the key lists %v", topics)
+	}
+	r.expectStatus(token, "GET retained/messages?filter=other", http.StatusForbidden)
+	r.expectStatus(token, "GET retained/message?topic=state/secret", http.StatusForbidden)
+	r.expectStatus(token, "GET retained/message?topic=state/a", http.StatusOK)
+
+	id := decodeResponse[admin.Me](r, token, "GET me").Client
+	if _, code := r.connect(wire.Connect{ClientID: id, Username: new("anna"), Password: new("anna")}); code != mqtt.ClientIdentifierNotValid {
+		t.Errorf("a client with the key's ID %s: %v", id, code)
+	}
+}
+
+func TestUserKeyEndsWithItsUser(t *testing.T) {
+	r := newRigWithoutRules(t)
+	r.expectStatus("", `POST keys/k {"role": "user", "user": "app"}`, http.StatusBadRequest)
+	r.putUser("app", `"groups": []`)
+	token, ofFile := r.requestToken(`POST keys/k {"role": "user", "user": "app"}`), r.requestToken(`POST keys/f {"role": "user", "user": "ben"}`)
+	const publish = `POST messages {"topic": "a"}`
+	r.expectStatus(token, publish, http.StatusOK)
+	r.callBans(http.MethodPut, "user/app", "{}")
+	r.expectStatus(token, publish, http.StatusUnauthorized)
+	r.callBans(http.MethodDelete, "user/app", "")
+	r.expectStatus(token, "GET me", http.StatusOK)
+
+	r.expectStatus("", "DELETE users/app", http.StatusOK)
+	r.putUser("app", `"superuser": true`)
+	r.expectStatus(token, publish, http.StatusUnauthorized)
+	for _, names := range [][]string{{"anna"}, {"anna", "ben"}} {
+		r.writeUsers(names...)
+		r.mustReload()
+		r.expectStatus(ofFile, publish, http.StatusUnauthorized)
+	}
+}
+
+func TestProvisionerStaysInItsScope(t *testing.T) {
+	r := newRigWithAppRules(t)
+	for _, scope := range []string{`"groups": []`, `"groups": ["millrace-viewer"]`, `"groups": ["superuser"]`} {
+		r.expectStatus("", `POST keys/k {"role": "provisioner", `+scope+"}", http.StatusBadRequest)
+	}
+	token := r.requestToken(`POST keys/k {"role": "provisioner", "groups": ["chargers"], "tenant": "a"}`)
+	if got := strings.Join(r.listAccepted(token), ", "); got != "DELETE users/{user}, GET me, GET users, POST user-import, PUT users/{user}" {
+		t.Errorf("the key may request %s", got)
+	}
+	const charger = `"groups": ["chargers"]`
+	outside := []string{
+		`"groups": [], "tenant": "a"`, charger + `, "tenant": "a", "superuser": true`, charger + `, "tenant": "b"`, charger + `, "tenant": "*"`,
+		charger + `, "tenant": "-"`, `"groups": ["chargers", "millrace-admin"], "tenant": "a"`,
+	}
+	for _, fields := range outside {
+		r.expectStatus(token, `PUT users/new {"password": "x", `+fields+"}", http.StatusForbidden)
+		r.putUser("theirs", fields)
+		r.expectStatus(token, `PUT users/theirs {"password": "x", `+charger+"}", http.StatusForbidden)
+		r.expectStatus(token, "POST user-import?mode=remove username\ntheirs", http.StatusForbidden)
+		r.expectStatus(token, "DELETE users/theirs", http.StatusForbidden)
+	}
+	r.expectStatus(token, `PUT users/backend {"password": "x", `+charger+"}", http.StatusForbidden)
+	r.expectStatus(token, "POST user-import?generate=true username,groups,superuser\nc2,chargers,true", http.StatusForbidden)
+
+	r.expectStatus(token, `PUT users/c1 {"password": "x", `+charger+"}", http.StatusOK)
+	r.expectStatus(token, "POST user-import?generate=true username,groups\nc2,chargers", http.StatusOK)
+	if all := decodeResponse[admin.Page[admin.Account]](r, token, "GET users").Items; len(all) != 2 || all[0].Tenant != "a" || all[1].Tenant != "a" {
+		t.Errorf("the key lists %+v", all)
+	}
+	r.expectStatus(token, "DELETE users/c1?purge=true", http.StatusForbidden)
+	r.expectStatus(token, "DELETE users/c1", http.StatusOK)
+}

@@ -1,0 +1,213 @@
+package node
+
+import (
+	"encoding/json"
+	"fmt"
+	"net"
+	"net/http"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/config"
+	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/test/wire"
+)
+
+func decodeResponse[T any](r *reviewRig, token, line string) (out T) {
+	r.t.Helper()
+	if err := json.Unmarshal([]byte(r.expectStatus(token, line, http.StatusOK)), &out); err != nil {
+		r.t.Error(err)
+	}
+	return out
+}
+
+// startRequest sends a command, and returns a function that checks its outcome.
+func (r *reviewRig) startRequest(token, fields string) func(outcome string) admin.RequestResult {
+	response := make(chan string, 1)
+	go func() { // exits with the request
+		_, body := r.request(token, "POST requests {"+fields+"}")
+		response <- body
+	}()
+	return func(outcome string) (result admin.RequestResult) {
+		r.t.Helper()
+		if body := <-response; json.Unmarshal([]byte(body), &result) != nil || result.Outcome != outcome {
+			r.t.Fatalf("%s: got %s, want the outcome %s", fields, body, outcome)
+		}
+		return result
+	}
+}
+
+// joinDevice connects a persistent client as the given user, and subscribes to commands/ID.
+func (r *reviewRig) joinDevice(user, id string) *wire.Conn {
+	r.t.Helper()
+	c := r.join(wire.Connect{ClientID: id, Username: &user, Password: &user, Props: []wire.Prop{wire.Num(wire.SessionExpiry, 3600)}})
+	c.Subscribe("commands/"+id, 2)
+	return c
+}
+
+func replyTo(c *wire.Conn, command wire.Packet, payload string) {
+	c.Publish(wire.Publish{
+		Topic: command.Props.Text(wire.ResponseTopic), Payload: payload, QoS: 1,
+		Props: []wire.Prop{wire.Text(wire.CorrelationData, command.Props.Text(wire.CorrelationData))},
+	})
+}
+
+func TestRequestOutcomes(t *testing.T) {
+	r := newRigWithoutRules(t)
+	device := r.joinDevice("anna", "d")
+	const command = `"topic": "commands/d", "client": "d", `
+
+	expect := r.startRequest("", command+`"payload": "status"`)
+	got := device.Message()
+	if got.Props.Has(wire.UserProperty) || got.Props.Int(wire.MessageExpiry, 0) > 10 || !got.Props.Has(wire.MessageExpiry) {
+		t.Errorf("the command must expire with its timeout, and have no user property: %v", got)
+	}
+	replyTo(device, got, "fine")
+	if reply := expect("replied").Reply; *reply.Payload != "fine" {
+		t.Errorf("got the reply %+v", reply)
+	}
+	for qos := range 2 {
+		expect = r.startRequest("", fmt.Sprintf(`%s"wait": "acknowledged", "qos": %d`, command, qos+1))
+		device.Message()
+		expect("acknowledged")
+	}
+	expect = r.startRequest("", command+`"wait": "acknowledged"`)
+	device.Write(wire.AckCode(wire.PUBACK, device.Expect(wire.PUBLISH).ID, 0x80))
+	expect("rejected")
+
+	expect = r.startRequest("", command+`"timeout": "1s"`)
+	device.Message()
+	expect("timed_out")
+	r.startRequest("", `"topic": "commands/other"`)("no_subscriber")
+	r.startRequest("", `"topic": "$events/x"`)("rejected")
+
+	expect = r.startRequest("", command+`"wait": "acknowledged"`)
+	device.Expect(wire.PUBLISH)
+	r.expectStatus("", "DELETE sessions/d", http.StatusOK)
+	expect("unknown")
+
+	r.joinDevice("anna", "d").Leave()
+	r.awaitResponse("GET clients/d", `"connected":false`)
+	r.startRequest("", command+`"wait": "reply"`)("queued")
+	r.startRequest("", command+`"wait": "stored"`)("stored")
+}
+
+func TestReplyTopicServesOneRequest(t *testing.T) {
+	r := newRigWithoutRules(t)
+	device := r.joinDevice("anna", "d")
+	device.Publish(wire.Publish{Topic: "readings/d", Payload: "retained", QoS: 1, Retain: true})
+	const command = `"topic": "commands/d", "reply_topic": "readings/d"`
+	for range 2 {
+		expect := r.startRequest("", command)
+		device.Message()
+		r.expectStatus("", "POST requests {"+command+"}", http.StatusConflict)
+		device.Publish(wire.Publish{Topic: "readings/d", Payload: "late", QoS: 1, Props: []wire.Prop{wire.Text(wire.CorrelationData, "earlier")}})
+		device.Publish(wire.Publish{Topic: "readings/d", Payload: "fresh", QoS: 1})
+		if reply := expect("replied").Reply; *reply.Payload != "fresh" {
+			t.Errorf("got the reply %q", *reply.Payload)
+		}
+	}
+	r.expectStatus("", `POST requests {"topic": "commands/d", "reply_topic": "$queue/jobs"}`, http.StatusBadRequest)
+}
+
+func TestRequestsReachTenants(t *testing.T) {
+	r := newTenantRig(t, nil)
+	device := r.joinDevice("anna", "d")
+	tenantKey := r.requestToken(`POST keys/a {"role": "operator", "tenant": "a"}`)
+	const global = `"topic": "$tenants/a/commands/d", "client": "$tenants/a/d"`
+	r.putUser("app", `"tenant": "a", "groups": ["millrace-deliveries"]`)
+	for token, command := range map[string]string{
+		"": global, tenantKey: global, r.requestToken(`POST keys/app {"role": "user", "user": "app"}`): `"topic": "commands/d", "client": "d"`,
+	} {
+		expect := r.startRequest(token, command)
+		replyTo(device, device.Message(), "fine")
+		expect("replied")
+		expect = r.startRequest(token, command+`, "wait": "acknowledged"`)
+		device.Message()
+		expect("acknowledged")
+	}
+	for _, line := range []string{
+		`POST requests {"topic": "$tenants/a/x", "client": "$tenants/b/d"}`, `POST requests {"topic": "$tenants/a/x", "reply_topic": "$tenants/b/x"}`,
+		`POST messages {"topic": "$tenants/a/x", "delivery": {"client": "d", "id": "1"}}`,
+	} {
+		r.expectStatus(tenantKey, line, http.StatusForbidden)
+	}
+}
+
+// A back end opens its connections before it writes to any of them.
+func TestWaitingRequestsAreLimited(t *testing.T) {
+	const limit = 1365 // for the memory limit below
+	r := newReviewRig(t, func(_ *reviewRig, c *config.Config) {
+		c.Node.MemoryLimit, c.Admin.Token = 256<<20, "a-token-for-this-test"
+	})
+	token := string(r.cfg.Admin.Token)
+	device := r.joinDevice("anna", "d")
+	r.expectStatus(token, "GET me", http.StatusOK)
+	conns := make([]net.Conn, limit)
+	for i := range conns {
+		c, err := net.Dial("tcp", r.AdminAddr().String())
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer c.Close()
+		conns[i] = c
+	}
+	const body = `{"topic": "commands/d", "timeout": "5m"}`
+	for _, c := range conns {
+		fmt.Fprintf(c, "POST /api/v1/requests HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer %s\r\nContent-Length: %d\r\n\r\n%s", token, len(body), body)
+	}
+	var first wire.Packet
+	for i := range conns {
+		if command := device.Message(); i == 0 {
+			first = command
+		}
+	}
+	r.expectStatus(token, "POST requests "+body, http.StatusTooManyRequests)
+	replyTo(device, first, "fine")
+	for deadline := time.Now().Add(time.Minute); ; time.Sleep(time.Millisecond) {
+		if _, response := r.request(token, `POST requests {"topic": "other"}`); strings.Contains(response, "no_subscriber") {
+			break
+		} else if time.Now().After(deadline) {
+			t.Fatalf("no request is accepted after one has ended: %s", response)
+		}
+	}
+}
+
+func TestBatchReportsEachOutcome(t *testing.T) {
+	r := newRigWithoutRules(t)
+	device := r.joinDevice("anna", "d")
+	r.expectStatus("", `POST queues {"name": "tiny", "settings": {"capture": ["big"], "max_message_size": 100}}`, http.StatusOK)
+	var all []string
+	for _, result := range decodeResponse[admin.BatchResult](r, "", `POST message-batches {"messages": [
+		{"topic": "commands/d", "payload": "1"}, {"topic": "other"}, {"topic": "a/#"}, {"topic": "$events/x"}, {"topic": "other", "qos": 0},
+		{"topic": "`+strings.Repeat("a/", 500)+`"}, {"topic": "big", "payload": "`+strings.Repeat("x", 200)+`"}, {"topic": "commands/d", "payload": "2", "qos": 2}]}`).Results {
+		all = append(all, result.Outcome)
+	}
+	if got := strings.Join(all, " "); got != "stored no_subscriber rejected rejected sent rejected rejected stored" {
+		t.Errorf("got the outcomes %s", got)
+	}
+	device.Deliver("commands/d", "1")
+	device.Deliver("commands/d", "2")
+
+	batch := func(n int) string {
+		return `POST message-batches {"messages": [` + strings.Repeat(`{"topic": "commands/d"},`, n-1) + `{"topic": "commands/d"}]}`
+	}
+	r.expectStatus("", batch(1001), http.StatusBadRequest)
+	if got := r.expectStatus("", batch(1000), http.StatusOK); strings.Count(got, "stored") != 1000 {
+		t.Errorf("got %.200s", got)
+	}
+}
+
+func TestPublishesShareAConnectionAndAnAuditEntry(t *testing.T) {
+	r := newRigWithoutRules(t)
+	for range 20 {
+		r.expectStatus("", `POST messages {"topic": "a"}`, http.StatusOK)
+	}
+	if n := strings.Count(r.expectStatus("", "GET audit", http.StatusOK), "/messages"); n != 1 {
+		t.Errorf("20 publishes have %d audit entries", n)
+	}
+	if n := len(decodeResponse[admin.Page[admin.Client]](r, "", "GET clients?id=admin/").Items); n > 1 {
+		t.Errorf("20 publishes have used %d clients", n)
+	}
+}
