@@ -16,7 +16,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/access"
 	"github.com/millrace-mq/millrace/internal/access/rules"
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/internal/node/configuration"
 	"github.com/millrace-mq/millrace/internal/platform/textfile"
 )
@@ -148,14 +148,14 @@ func (t *accessTestOptions) evaluateFiles(ctx context.Context, usesNode bool) (d
 
 // fetchUser completes the query with what the running node knows about the user.
 func (t *accessTestOptions) fetchUser(ctx context.Context) error {
-	var info admin.AccessInfo
+	var info adminapi.AccessInfo
 	if err := t.node.call(ctx, http.MethodGet, "/api/v1/access", nil, &info); err != nil || t.Client.User == "" {
 		t.External = info.External
 		return err
 	}
 	t.External = info.External
-	return eachPage(ctx, &t.node, "/api/v1/users", "after", url.Values{"search": {t.Client.User}, "limit": {"1000"}}, func(page []admin.Account) (bool, error) {
-		i := slices.IndexFunc(page, func(u admin.Account) bool { return u.Name == t.Client.User })
+	return eachPage(ctx, &t.node, "/api/v1/users", "after", url.Values{"search": {t.Client.User}, "limit": {"1000"}}, func(page []adminapi.Account) (bool, error) {
+		i := slices.IndexFunc(page, func(u adminapi.Account) bool { return u.Name == t.Client.User })
 		if i >= 0 {
 			u := &page[i]
 			t.Client.Groups, t.Client.Tenant, t.Superuser = append(t.Client.Groups, u.Groups...), cmp.Or(t.Client.Tenant, u.Tenant), u.Superuser
@@ -179,7 +179,7 @@ func (t *accessTestOptions) askNode(ctx context.Context, hasAddress bool) (d acc
 		query.Add("attribute", name+"="+value)
 	}
 	maps.DeleteFunc(query, func(_ string, values []string) bool { return cmp.Or(values...) == "" })
-	var v admin.Verdict
+	var v adminapi.Verdict
 	if err := t.node.call(ctx, http.MethodGet, "/api/v1/access/test?"+query.Encode(), nil, &v); err != nil {
 		return d, fmt.Errorf("%w; to test without a running node, pass --config or --rules", err)
 	}
@@ -200,7 +200,7 @@ The exit status is 1 if a node did not respond.`,
 		if all == (len(args) > 0) {
 			return errors.New("pass either a username or --all")
 		}
-		var result admin.Invalidated
+		var result adminapi.Invalidated
 		if err := q.call(q.ctx, http.MethodPost, "/api/v1/access/invalidate?"+url.Values{"user": args}.Encode(), nil, &result); err != nil {
 			return err
 		}

@@ -21,7 +21,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/internal/platform/textfile"
 )
 
@@ -135,7 +135,7 @@ func (a *adminFlags) request(ctx context.Context, method, path string, body io.R
 		return nil, err
 	}
 	if answer.StatusCode/100 == 2 {
-		a.warnIfUnconfirmed(answer.Header.Get(admin.UnconfirmedHeader))
+		a.warnIfUnconfirmed(answer.Header.Get(adminapi.UnconfirmedHeader))
 		return answer, nil
 	}
 	defer answer.Body.Close()
@@ -244,7 +244,7 @@ func eachPage[T any](ctx context.Context, o *adminFlags, path, cursor string, pa
 	v := url.Values{}
 	maps.Copy(v, parameters)
 	for {
-		var page admin.Page[T]
+		var page adminapi.Page[T]
 		if err := o.call(ctx, http.MethodGet, path+"?"+v.Encode(), nil, &page); err != nil {
 			return err
 		}

@@ -5,7 +5,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 )
 
 func alarmCommand() *cobra.Command {
@@ -29,11 +29,11 @@ func alarmDismissCommand() *cobra.Command {
 later loss raises it again. Every other alarm ends with its cause.`,
 		Example: "  millrace alarm dismiss\n  millrace alarm dismiss '$share/workers/jobs'",
 	}, func(args []string) error {
-		var in admin.Dismissal
+		var in adminapi.Dismissal
 		if len(args) > 0 {
 			in.Subject = args[0]
 		}
-		var d admin.Dismissed
+		var d adminapi.Dismissed
 		if err := q.call(q.ctx, http.MethodPost, "/api/v1/alarms/dismiss", in, &d); err != nil {
 			return err
 		}

@@ -16,7 +16,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/millrace-mq/millrace"
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/internal/node/configuration"
 	"github.com/millrace-mq/millrace/internal/platform/clock"
 	"github.com/millrace-mq/millrace/internal/platform/vfs"
@@ -93,7 +93,7 @@ func copyBackup(ctx context.Context, o *adminFlags, partial bool, out io.Writer,
 		path += "?partial=true"
 	}
 	answer, err := o.request(ctx, http.MethodPost, path, nil)
-	if e, ok := errors.AsType[*apiError](err); ok && e.Code == admin.CodePartialBackup {
+	if e, ok := errors.AsType[*apiError](err); ok && e.Code == adminapi.CodePartialBackup {
 		return nil, fmt.Errorf("%s; back up each node with --partial and restore the backups together", strings.TrimPrefix(e.Message, "queue: "))
 	}
 	if err != nil {

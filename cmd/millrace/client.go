@@ -14,7 +14,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/millrace-mq/millrace/internal/config"
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 )
 
@@ -119,7 +119,7 @@ func (a *adminCommand) listClients(query url.Values, limit int) error {
 	if !query.Has("issuer") && !query.Has("expires_within") {
 		headings = headings[:len(headings)-2]
 	}
-	printPage := newPagePrinter(a, limit, newTextTable(a.out, headings...), func(c *admin.Client) []string {
+	printPage := newPagePrinter(a, limit, newTextTable(a.out, headings...), func(c *adminapi.Client) []string {
 		state := "offline"
 		if c.Connected {
 			state = "connected"
@@ -130,7 +130,7 @@ func (a *adminCommand) listClients(query url.Values, limit int) error {
 		}[:len(headings)]
 	})
 	found := 0
-	err := a.eachClientBatch(query, func(list []admin.Client) (bool, error) {
+	err := a.eachClientBatch(query, func(list []adminapi.Client) (bool, error) {
 		found += len(list)
 		for i := range list {
 			list[i].ID = a.localName(list[i].ID)
@@ -152,7 +152,7 @@ func (a *adminCommand) explainEmptyClientList(query url.Values) error {
 	query.Del("id")
 	query.Set("local_id", prefix)
 	query.Set("limit", "1")
-	var page admin.Page[admin.Client]
+	var page adminapi.Page[adminapi.Client]
 	if a.call(a.ctx, http.MethodGet, clientsPath+"?"+query.Encode(), nil, &page) != nil || len(page.Items) == 0 {
 		return nil
 	}
@@ -168,8 +168,8 @@ func clientShowCommand() *cobra.Command {
 		Use: "show CLIENT", Short: "Show a client's connection or last disconnect, subscriptions and recent errors", Args: argRange(1, 1),
 		Example: "  millrace client show sensor-7",
 	}, func(args []string) error {
-		var d admin.ClientDetail
-		if err := q.call(q.ctx, http.MethodGet, admin.PathOf(clientsPath, args[0]), nil, &d); err != nil {
+		var d adminapi.ClientDetail
+		if err := q.call(q.ctx, http.MethodGet, adminapi.PathOf(clientsPath, args[0]), nil, &d); err != nil {
 			return err
 		}
 		q.warnIfPartial(d.Missing)
@@ -201,7 +201,7 @@ func clientDisconnectCommand() *cobra.Command {
 		Use: "disconnect CLIENT", Aliases: []string{"kick"}, Short: "Disconnect a client and keep its session", Args: argRange(1, 1),
 		Example: "  millrace client disconnect sensor-7",
 	}, func(args []string) error {
-		if err := q.call(q.ctx, http.MethodDelete, admin.PathOf(clientsPath, args[0]), nil, nil); err != nil {
+		if err := q.call(q.ctx, http.MethodDelete, adminapi.PathOf(clientsPath, args[0]), nil, nil); err != nil {
 			return err
 		}
 		return q.printResult(map[string]string{"disconnected": args[0]}, "disconnected %s; it can reconnect unless you ban it", printable(q.localName(args[0])))
@@ -263,9 +263,9 @@ and in the history always stay.`,
 		Example: "  millrace client ban sensor-7 --for 1h --reason 'floods the broker'\n  millrace client ban --user anna --purge\n  millrace client ban --address 203.0.113.0/24",
 	}, func(args []string) error {
 		kind, value, err := target.resolve(q.tenant, args)
-		var b admin.Ban
+		var b adminapi.Ban
 		if err == nil {
-			err = q.call(q.ctx, http.MethodPut, admin.PathOf(bansPath, kind, value), admin.NewBan{Duration: formatLifetime(c, duration), Reason: reason, Purge: purge, Force: force}, &b)
+			err = q.call(q.ctx, http.MethodPut, adminapi.PathOf(bansPath, kind, value), adminapi.NewBan{Duration: formatLifetime(c, duration), Reason: reason, Purge: purge, Force: force}, &b)
 		}
 		if err != nil {
 			return err
@@ -299,7 +299,7 @@ func clientUnbanCommand() *cobra.Command {
 	}, func(args []string) error {
 		kind, value, err := target.resolve(q.tenant, args)
 		if err == nil {
-			err = q.call(q.ctx, http.MethodDelete, admin.PathOf(bansPath, kind, value), nil, nil)
+			err = q.call(q.ctx, http.MethodDelete, adminapi.PathOf(bansPath, kind, value), nil, nil)
 		}
 		if err != nil {
 			return err
@@ -315,7 +315,7 @@ func clientBansCommand() *cobra.Command {
 	return q.bind(&cobra.Command{
 		Use: "bans", Short: "List the bans", Args: argRange(0, 0), Example: "  millrace client bans",
 	}, func([]string) error {
-		return printList(&q, bansPath, nil, 0, newTextTable(q.out, "KIND", "VALUE", "EXPIRES", "BY", "REASON"), func(b *admin.Ban) []string {
+		return printList(&q, bansPath, nil, 0, newTextTable(q.out, "KIND", "VALUE", "EXPIRES", "BY", "REASON"), func(b *adminapi.Ban) []string {
 			return []string{b.Kind, printable(b.Value), formatLocalDate(b.Expires, "never"), printable(b.By), printable(b.Reason)}
 		})
 	})

@@ -6,13 +6,13 @@ import (
 	"net/http"
 	"net/url"
 
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 )
 
 // eachClientBatch is like eachPage for the list of clients, but faster for long lists. It fetches
 // binary batches, and requests the next one while the function each handles the current one. It
 // modifies query.
-func (a *adminCommand) eachClientBatch(query url.Values, each func([]admin.Client) (more bool, err error)) error {
+func (a *adminCommand) eachClientBatch(query url.Values, each func([]adminapi.Client) (more bool, err error)) error {
 	ctx, cancel := context.WithCancel(a.ctx)
 	defer cancel()
 	page, err := a.fetchClientBatch(ctx, query)
@@ -34,7 +34,7 @@ func (a *adminCommand) eachClientBatch(query url.Values, each func([]admin.Clien
 	return err
 }
 
-func (a *adminCommand) fetchClientBatch(ctx context.Context, query url.Values) (page admin.Page[admin.Client], err error) {
+func (a *adminCommand) fetchClientBatch(ctx context.Context, query url.Values) (page adminapi.Page[adminapi.Client], err error) {
 	response, err := a.request(ctx, http.MethodGet, "/api/v1/client-batches?"+query.Encode(), nil)
 	if err != nil {
 		return page, err
@@ -44,5 +44,5 @@ func (a *adminCommand) fetchClientBatch(ctx context.Context, query url.Values) (
 	if err != nil {
 		return page, err
 	}
-	return admin.DecodeClientBatch(body)
+	return adminapi.DecodeClientBatch(body)
 }

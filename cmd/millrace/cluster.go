@@ -15,7 +15,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/cluster/mesh"
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 )
 
 func clusterCommand() *cobra.Command {
@@ -77,7 +77,7 @@ func clusterStatusCommand() *cobra.Command {
 		Short: "Show the cluster's nodes and fault tolerance, as seen by the queried node",
 		Args:  argRange(0, 0),
 	}, func([]string) error {
-		var s admin.Cluster
+		var s adminapi.Cluster
 		if err := q.call(q.ctx, http.MethodGet, clusterPath+"?fault_tolerance=true", nil, &s); err != nil {
 			return err
 		}
@@ -90,8 +90,8 @@ func clusterStatusCommand() *cobra.Command {
 
 // printClusterStatus prints a table of the nodes and the cluster's fault tolerance. Zones are shown
 // only if at least one node has a zone.
-func printClusterStatus(out io.Writer, s *admin.Cluster) error {
-	hasZones := slices.ContainsFunc(s.Nodes, func(n admin.ClusterNode) bool { return n.Zone != "" })
+func printClusterStatus(out io.Writer, s *adminapi.Cluster) error {
+	hasZones := slices.ContainsFunc(s.Nodes, func(n adminapi.ClusterNode) bool { return n.Zone != "" })
 	head := []string{"NODE", "NAME", "ADDRESS", "STATE", "REPLICAS", "LEADERS"}
 	if hasZones {
 		head = append(head, "ZONE")
@@ -127,7 +127,7 @@ func printClusterStatus(out io.Writer, s *admin.Cluster) error {
 	return nil
 }
 
-func describeNodeState(n *admin.ClusterNode) string {
+func describeNodeState(n *adminapi.ClusterNode) string {
 	state := "down"
 	if n.Up {
 		state = "up"

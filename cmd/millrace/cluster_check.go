@@ -10,7 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/millrace-mq/millrace/internal/cluster/replicas"
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 )
 
 func clusterCheckCommand() *cobra.Command {
@@ -56,7 +56,7 @@ type clusterCheckResult struct {
 	// Number of Raft logs that differ between replicas or could not be compared.
 	FailedLogs int `json:"wrong"`
 	// Retained is the result of comparing retained messages between nodes.
-	Retained admin.RetainedCheck `json:"retained"`
+	Retained adminapi.RetainedCheck `json:"retained"`
 }
 
 func (r *clusterCheckResult) retainedSame() bool {
@@ -70,7 +70,7 @@ func (a *adminCommand) checkReplicas() (*clusterCheckResult, error) {
 	p := newProgressLine(a.errs, "")
 	defer p.erase()
 	for path := clusterPath + "/check"; ; {
-		var page admin.Page[replicas.ReplicaComparison]
+		var page adminapi.Page[replicas.ReplicaComparison]
 		if err := a.call(a.ctx, http.MethodGet, path, nil, &page); err != nil {
 			return nil, err
 		}
@@ -137,7 +137,7 @@ func (r *clusterCheckResult) write(q *adminCommand) {
 			fmt.Fprintf(q.out, "retained topic %s: node %d does not have the newest message\n", d.Topic, node)
 		}
 	}
-	if r.Retained.DifferingBuckets > admin.MaxComparedBuckets {
+	if r.Retained.DifferingBuckets > adminapi.MaxComparedBuckets {
 		fmt.Fprintln(q.out, "retained messages: more topics differ than are listed here")
 	}
 	if r.FailedLogs == 0 && r.retainedSame() {

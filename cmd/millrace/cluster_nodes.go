@@ -13,7 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/millrace-mq/millrace/internal/cluster/replicas"
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/internal/platform/clock"
 )
 
@@ -22,20 +22,20 @@ const clusterPath = "/api/v1/cluster"
 var errNoNode = errors.New("unknown node")
 
 // findNode returns the cluster node with the given number or name.
-func (a *adminCommand) findNode(word string) (*admin.ClusterNode, error) {
+func (a *adminCommand) findNode(word string) (*adminapi.ClusterNode, error) {
 	return a.lookUpNode(word, false)
 }
 
 // lookUpNode returns the cluster node with the given number or name. A node that is down can have
 // the same name as its running replacement. In that case, lookUpNode returns the node that is down
 // if preferDown is true, and an error otherwise.
-func (a *adminCommand) lookUpNode(word string, preferDown bool) (*admin.ClusterNode, error) {
-	var s admin.Cluster
+func (a *adminCommand) lookUpNode(word string, preferDown bool) (*adminapi.ClusterNode, error) {
+	var s adminapi.Cluster
 	if err := a.call(a.ctx, http.MethodGet, clusterPath, nil, &s); err != nil {
 		return nil, err
 	}
-	skipUp := preferDown && slices.ContainsFunc(s.Nodes, func(n admin.ClusterNode) bool { return n.Name == word && !n.Up })
-	var found *admin.ClusterNode
+	skipUp := preferDown && slices.ContainsFunc(s.Nodes, func(n adminapi.ClusterNode) bool { return n.Name == word && !n.Up })
+	var found *adminapi.ClusterNode
 	for i := range s.Nodes {
 		n := &s.Nodes[i]
 		if strconv.FormatUint(n.Number, 10) == word {
@@ -54,7 +54,7 @@ func (a *adminCommand) lookUpNode(word string, preferDown bool) (*admin.ClusterN
 	return found, nil
 }
 
-func nodePath(n *admin.ClusterNode, below string) string {
+func nodePath(n *adminapi.ClusterNode, below string) string {
 	return fmt.Sprint(clusterPath, "/nodes/", n.Number, below)
 }
 
@@ -136,11 +136,11 @@ also undoes manual placements made with "millrace cluster transfer".`,
 // waits briefly for nodes that are starting. 0 means any number.
 func (a *adminCommand) checkNodeCount(expected int) error {
 	for end := time.Now().Add(15 * time.Second); expected > 0; {
-		var s admin.Cluster
+		var s adminapi.Cluster
 		if err := a.call(a.ctx, http.MethodGet, clusterPath, nil, &s); err != nil {
 			return err
 		}
-		up := len(slices.DeleteFunc(s.Nodes, func(n admin.ClusterNode) bool { return !n.Up }))
+		up := len(slices.DeleteFunc(s.Nodes, func(n adminapi.ClusterNode) bool { return !n.Up }))
 		if up == expected {
 			break
 		} else if up > expected || time.Now().After(end) || !clock.Sleep(a.ctx, 200*time.Millisecond) {
@@ -311,7 +311,7 @@ cluster.join set, so that it joins the cluster.`,
 // removeNode removes a node from the cluster and shows progress. Moving large replicas can take
 // longer than the request timeout, so it repeats the request as long as the number of pending
 // replica moves keeps changing.
-func (a *adminCommand) removeNode(n *admin.ClusterNode, parameters string) error {
+func (a *adminCommand) removeNode(n *adminapi.ClusterNode, parameters string) error {
 	ctx := a.ctx
 	for before := -1; ; {
 		watching, stop := context.WithCancel(ctx)

@@ -10,7 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/millrace-mq/millrace/internal/cluster/replicas"
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 )
 
 func clusterRepairCommand() *cobra.Command {
@@ -35,7 +35,7 @@ the nodes or more are lost, use "millrace cluster recover".`,
 	c.Flags().BoolVar(&dryRun, "dry-run", false, "show what may be lost, and change nothing")
 	c.Flags().BoolVarP(&yes, "yes", "y", false, "skip the confirmation prompt")
 	return q.bind(c, func(args []string) error {
-		var request admin.RepairRequest
+		var request adminapi.RepairRequest
 		for _, word := range args {
 			n, err := q.lookUpNode(word, true)
 			if errors.Is(err, errNoNode) {
@@ -45,7 +45,7 @@ the nodes or more are lost, use "millrace cluster recover".`,
 			}
 			request.Nodes = append(request.Nodes, n.Number)
 		}
-		var plan, result admin.RepairResult
+		var plan, result adminapi.RepairResult
 		if err := q.call(q.ctx, http.MethodPost, clusterPath+"/repair", &request, &plan); err != nil {
 			return err
 		}
@@ -67,7 +67,7 @@ the nodes or more are lost, use "millrace cluster recover".`,
 	})
 }
 
-func (a *adminCommand) printRepairPlan(plan *admin.RepairResult) error {
+func (a *adminCommand) printRepairPlan(plan *adminapi.RepairResult) error {
 	if a.json() || len(plan.Groups) == 0 {
 		return a.printResult(plan, "every Raft group has a quorum; none needs to be rebuilt")
 	}

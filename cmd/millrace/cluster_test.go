@@ -5,15 +5,15 @@ import (
 	"testing"
 
 	"github.com/millrace-mq/millrace/internal/cluster/replicas"
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 )
 
 func TestClusterStatusStatesFaultTolerance(t *testing.T) {
-	for want, s := range map[string]admin.Cluster{
+	for want, s := range map[string]adminapi.Cluster{
 		"Node failures tolerated now: 1\n":                {ReplicationFactor: 3, Tolerance: &replicas.FaultTolerance{Nodes: 1, LimitedBy: "catalog"}},
 		"Node failures tolerated now: unknown (reason)\n": {ReplicationFactor: 3, ToleranceError: "reason"},
 		"now: 1 (limited by the queue jobs)\nZone failures tolerated now: 0\n": {
-			ReplicationFactor: 5, Nodes: []admin.ClusterNode{{Zone: "a"}}, Tolerance: &replicas.FaultTolerance{Nodes: 1, LimitedBy: "jobs/0"},
+			ReplicationFactor: 5, Nodes: []adminapi.ClusterNode{{Zone: "a"}}, Tolerance: &replicas.FaultTolerance{Nodes: 1, LimitedBy: "jobs/0"},
 		},
 	} {
 		var out strings.Builder

@@ -16,7 +16,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/millrace-mq/millrace/internal/config"
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/internal/node/configuration"
 )
 
@@ -27,7 +27,7 @@ const configPath = "/api/v1/config"
 // configChangeCommand holds the flags of a command that changes the cluster settings.
 type configChangeCommand struct {
 	adminCommand
-	change           admin.ConfigChange
+	change           adminapi.ConfigChange
 	isConfirmed      bool
 	skipsUnconfirmed bool
 }
@@ -53,7 +53,7 @@ func (a *configChangeCommand) bindChange(c *cobra.Command, prepare func(args []s
 }
 
 // preview validates the change on all nodes, and prints what it would do unless the output is JSON.
-func (a *configChangeCommand) preview() (result admin.ConfigResult, err error) {
+func (a *configChangeCommand) preview() (result adminapi.ConfigResult, err error) {
 	change := a.change
 	change.DryRun = true
 	if err := a.call(a.ctx, http.MethodPost, configPath, &change, &result); err != nil || a.json() {
@@ -83,9 +83,9 @@ func (a *configChangeCommand) apply(c *cobra.Command) error {
 		a.warnIfPartial(preview.Missing)
 		return a.printResult(preview, "%s; nothing was applied", pluralize(len(preview.Changes), "change"))
 	}
-	given := admin.ConfirmsNothing
+	given := adminapi.ConfirmsNothing
 	if a.change.ConfirmRisks {
-		given = admin.ConfirmsRisks
+		given = adminapi.ConfirmsRisks
 	}
 	if question := preview.Unconfirmed(given); question != "" {
 		if a.skipsUnconfirmed && !a.isConfirmed {
@@ -101,7 +101,7 @@ func (a *configChangeCommand) apply(c *cobra.Command) error {
 	// version has changed since, or if there are losses although the preview had none, unless --yes
 	// was given.
 	a.change.Version, a.change.ConfirmRisks, a.change.Confirm = &preview.Previous, true, a.isConfirmed || len(preview.Losses) > 0
-	var result admin.ConfigResult
+	var result adminapi.ConfigResult
 	if err := a.call(a.ctx, http.MethodPost, configPath, &a.change, &result); err != nil {
 		return err
 	}
@@ -286,7 +286,7 @@ is the version before the current one. Messages that were dropped do not return.
 			a.change.Rollback = &number
 			return err
 		}
-		var history admin.Page[admin.ConfigVersion]
+		var history adminapi.Page[adminapi.ConfigVersion]
 		if err := a.call(a.ctx, http.MethodGet, configPath+"/history", nil, &history); err != nil {
 			return err
 		}
@@ -305,7 +305,7 @@ func configHistoryCommand() *cobra.Command {
 		Use: "history", Short: "List the recent versions of the cluster settings, newest first", Args: argRange(0, 0),
 		Example: "  millrace config history",
 	}, func([]string) error {
-		return printList(&q, configPath+"/history", nil, 0, newTextTable(q.out, "VERSION", "TIME", "AUTHOR", "CHANGED", "NOTE"), func(v *admin.ConfigVersion) []string {
+		return printList(&q, configPath+"/history", nil, 0, newTextTable(q.out, "VERSION", "TIME", "AUTHOR", "CHANGED", "NOTE"), func(v *adminapi.ConfigVersion) []string {
 			return []string{fmt.Sprint(v.Version), formatLocalDate(v.Time, "-"), v.Author, summarizeChanges(v.Changes), v.Comment}
 		})
 	})
@@ -340,7 +340,7 @@ when you apply it. Users from the admin API are not cluster settings, and are no
 		if err != nil {
 			return err
 		}
-		var export admin.ConfigExport
+		var export adminapi.ConfigExport
 		if err := q.call(q.ctx, http.MethodGet, fmt.Sprint(configPath, "/export?version=", number), nil, &export); err != nil {
 			return err
 		}

@@ -9,7 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/millrace-mq/millrace/internal/connector"
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 )
 
 const connectorsPath = "/api/v1/connectors"
@@ -40,7 +40,7 @@ func connectorListCommand() *cobra.Command {
 		Example: "  millrace connector list\n  millrace connector list -o json | jq .waiting",
 	}, func([]string) error {
 		t := newTextTable(q.out, "NAME", "ENDPOINT", "STATE", "LAG", "QUEUED", "DEAD LETTERS", "ERROR")
-		return printList(&q, connectorsPath, nil, 0, t, func(c *admin.ConnectorState) []string {
+		return printList(&q, connectorsPath, nil, 0, t, func(c *adminapi.ConnectorState) []string {
 			state := c.State
 			if len(c.Nodes) > 0 {
 				state += " (" + strings.Join(c.Nodes, ", ") + ")"
@@ -56,8 +56,8 @@ func connectorShowCommand() *cobra.Command {
 		Use: "show CONNECTOR", Short: "Show the status and connections of a connector", Args: argRange(1, 1),
 		Example: "  millrace connector show cloud\n  millrace connector show cloud -o json | jq .connections",
 	}, func(args []string) error {
-		var d admin.ConnectorDetail
-		if err := q.call(q.ctx, http.MethodGet, admin.PathOf(connectorsPath, args[0]), nil, &d); err != nil {
+		var d adminapi.ConnectorDetail
+		if err := q.call(q.ctx, http.MethodGet, adminapi.PathOf(connectorsPath, args[0]), nil, &d); err != nil {
 			return fmt.Errorf("connector %s: %w", args[0], err)
 		}
 		if q.json() {
@@ -91,7 +91,7 @@ func connectorShowCommand() *cobra.Command {
 }
 
 // formatLag returns the age of the connector's oldest queued message, or "-" if there is none.
-func formatLag(c *admin.ConnectorState) string {
+func formatLag(c *adminapi.ConnectorState) string {
 	at, err := time.Parse(time.RFC3339, c.Oldest)
 	if c.Waiting == 0 || err != nil {
 		return "-"
@@ -104,8 +104,8 @@ func connectorTestCommand() *cobra.Command {
 	return q.bind(&cobra.Command{
 		Use: "test CONNECTOR", Aliases: []string{"try"}, Short: "Test the connection to a connector's remote endpoint", Args: argRange(1, 1), Example: "  millrace connector test cloud",
 	}, func(args []string) error {
-		var a admin.Tried
-		if err := q.call(q.ctx, http.MethodPost, admin.PathOf(connectorsPath, args[0], "try"), nil, &a); err != nil {
+		var a adminapi.Tried
+		if err := q.call(q.ctx, http.MethodPost, adminapi.PathOf(connectorsPath, args[0], "try"), nil, &a); err != nil {
 			return fmt.Errorf("connector %s: %w", args[0], err)
 		}
 		return q.printResult(a, "%s", a.Answer)
@@ -117,8 +117,8 @@ func connectorSyncCommand() *cobra.Command {
 	return q.bind(&cobra.Command{
 		Use: "sync CONNECTOR", Short: "Resend all retained messages through a connector", Args: argRange(1, 1), Example: "  millrace connector sync cloud",
 	}, func(args []string) error {
-		var s admin.Synced
-		if err := q.call(q.ctx, http.MethodPost, admin.PathOf(connectorsPath, args[0], "sync"), nil, &s); err != nil {
+		var s adminapi.Synced
+		if err := q.call(q.ctx, http.MethodPost, adminapi.PathOf(connectorsPath, args[0], "sync"), nil, &s); err != nil {
 			return fmt.Errorf("connector %s: %w", args[0], err)
 		}
 		return q.printResult(s, "%s is resending %s", args[0], pluralize(uint64(s.Messages), "retained message"))
@@ -136,7 +136,7 @@ func connectorPauseCommand(pause bool) *cobra.Command {
 	return q.bind(&cobra.Command{
 		Use: verb + " CONNECTOR", Short: short, Args: argRange(1, 1), Example: "  millrace connector " + verb + " cloud",
 	}, func(args []string) error {
-		var s admin.Queue
+		var s adminapi.Queue
 		if err := q.callQueue(http.MethodPost, connector.QueueOf(args[0]), queuePath(connector.QueueOf(args[0]), verb), nil, &s); err != nil {
 			return err
 		}

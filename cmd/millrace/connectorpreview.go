@@ -11,12 +11,12 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/connector"
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 )
 
 func connectorPreviewCommand() *cobra.Command {
 	var q adminCommand
-	var request admin.PreviewRequest
+	var request adminapi.PreviewRequest
 	var file string
 	var routes []string
 	var rows int
@@ -44,8 +44,8 @@ is written, and the remote endpoint is not contacted. See docs/integrations/tran
 		if len(routes) > 0 {
 			request.Routes = config.FormatRoutes(routes)
 		}
-		var preview admin.ConnectorPreview
-		if err := q.call(q.ctx, http.MethodPost, admin.PathOf(connectorsPath, args[0], "preview"), &request, &preview); err != nil {
+		var preview adminapi.ConnectorPreview
+		if err := q.call(q.ctx, http.MethodPost, adminapi.PathOf(connectorsPath, args[0], "preview"), &request, &preview); err != nil {
 			return fmt.Errorf("connector %s: %w", args[0], err)
 		}
 		if q.json() {

@@ -7,7 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 )
 
 func diskCommand() *cobra.Command {
@@ -23,7 +23,7 @@ Reclaimable space holds deleted data that waits to be freed, and log space that 
 reuse. A node rejects new data while its free space is below the reserve, storage.min_free.`,
 		Example: "  millrace disk\n  millrace disk -o json | jq '.nodes[].kinds'",
 	}, func([]string) error {
-		var u admin.DiskUsage
+		var u adminapi.DiskUsage
 		if err := q.call(q.ctx, http.MethodGet, withNode(fmt.Sprint("/api/v1/disk?limit=", limit), node), nil, &u); err != nil {
 			return err
 		}
@@ -38,7 +38,7 @@ reuse. A node rejects new data while its free space is below the reserve, storag
 	return c
 }
 
-func (a *adminCommand) printDiskUsage(u *admin.DiskUsage) error {
+func (a *adminCommand) printDiskUsage(u *adminapi.DiskUsage) error {
 	var nodes, items [][]string
 	for _, n := range u.Nodes {
 		state := "ok"

@@ -10,13 +10,13 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/internal/node/explain"
 )
 
 func explainCommand() *cobra.Command {
 	var q adminCommand
-	var query admin.ExplainQuery
+	var query adminapi.ExplainQuery
 	var at pastTimeFlag
 	c := &cobra.Command{
 		Use:   "explain [CLIENT|ADDRESS [TOPIC]]",
@@ -83,7 +83,7 @@ func (a *adminCommand) newExplainer() *explain.Explainer {
 	return &explain.Explainer{Zone: time.Local, Tenant: a.tenant, Get: func(path string, result any) error {
 		err := a.call(a.ctx, http.MethodGet, path, nil, result)
 		if f, ok := errors.AsType[*apiError](err); ok && f.Code != "" {
-			return &admin.Failure{Message: f.Message, Code: f.Code, Missing: f.Missing}
+			return &adminapi.Failure{Message: f.Message, Code: f.Code, Missing: f.Missing}
 		}
 		return err
 	}}

@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
@@ -42,11 +42,11 @@ func TestExplainReportsOutcomePerSubscriber(t *testing.T) {
 		t.Helper()
 		c.Close()
 		for {
-			var list admin.Page[admin.Client]
+			var list adminapi.Page[adminapi.Client]
 			if err := (&adminFlags{url: b.admin}).call(t.Context(), "GET", "/api/v1/clients", nil, &list); err != nil {
 				t.Fatal(err)
 			}
-			if time.Sleep(3 * time.Millisecond); !slices.ContainsFunc(list.Items, func(c admin.Client) bool { return c.ID == id && c.Connected }) {
+			if time.Sleep(3 * time.Millisecond); !slices.ContainsFunc(list.Items, func(c adminapi.Client) bool { return c.ID == id && c.Connected }) {
 				return
 			}
 		}

@@ -8,7 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 )
 
 const sharedGroupsPath = "/api/v1/shared-groups"
@@ -40,7 +40,7 @@ func groupListCommand() *cobra.Command {
 			query.Set("search", args[0])
 		}
 		table := newTextTable(q.out, "GROUP", "MEMBERS", "CONNECTED", "DEPTH", "IN FLIGHT", "SIZE", "DROPPED", "OLDEST", "EXPIRES")
-		return printList(&q, sharedGroupsPath, query, 0, table, func(g *admin.SharedGroup) []string {
+		return printList(&q, sharedGroupsPath, query, 0, table, func(g *adminapi.SharedGroup) []string {
 			return []string{
 				printable(g.Name), fmt.Sprint(g.Members), fmt.Sprint(g.Connected), fmt.Sprint(g.Depth), fmt.Sprint(g.InFlight),
 				formatBytes(int64(g.Bytes)), fmt.Sprint(g.Dropped), formatLocalDate(g.Oldest, "-"), formatLocalDate(g.Expires, "-"),
@@ -61,8 +61,8 @@ func groupPurgeCommand() *cobra.Command {
 		if err := confirm(c, yes, "this permanently deletes the backlog of %s", args[0]); err != nil {
 			return err
 		}
-		var p admin.Purged
-		if err := q.call(q.ctx, http.MethodPost, sharedGroupsPath+"/purge", admin.SharedGroupName{Name: args[0]}, &p); err != nil {
+		var p adminapi.Purged
+		if err := q.call(q.ctx, http.MethodPost, sharedGroupsPath+"/purge", adminapi.SharedGroupName{Name: args[0]}, &p); err != nil {
 			return err
 		}
 		return q.printResult(p, "purged %s from %s", pluralize(p.Dropped, "message"), args[0])
@@ -83,8 +83,8 @@ for the next subscriber. The group must have no subscriber, connected or offline
 		if err := confirm(c, yes, "this permanently deletes the backlog of %s, and stores no further messages for it", args[0]); err != nil {
 			return err
 		}
-		var p admin.Purged
-		if err := q.call(q.ctx, http.MethodPost, sharedGroupsPath+"/delete", admin.SharedGroupName{Name: args[0]}, &p); err != nil {
+		var p adminapi.Purged
+		if err := q.call(q.ctx, http.MethodPost, sharedGroupsPath+"/delete", adminapi.SharedGroupName{Name: args[0]}, &p); err != nil {
 			return err
 		}
 		return q.printResult(p, "deleted %s with %s", args[0], pluralize(p.Dropped, "message"))
@@ -103,8 +103,8 @@ remove them, subscribe to that filter with QoS 1.`,
 		Example: "  millrace group redrive '$share/workers/jobs'",
 	}
 	return q.bind(c, func(args []string) error {
-		var r admin.Redriven
-		if err := q.call(q.ctx, http.MethodPost, sharedGroupsPath+"/redrive", admin.SharedGroupName{Name: args[0]}, &r); err != nil {
+		var r adminapi.Redriven
+		if err := q.call(q.ctx, http.MethodPost, sharedGroupsPath+"/redrive", adminapi.SharedGroupName{Name: args[0]}, &r); err != nil {
 			return err
 		}
 		reportExpiredLetters(c.ErrOrStderr(), r.Expired)

@@ -16,7 +16,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/millrace-mq/millrace/internal/config"
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 )
 
 const historyPath = "/api/v1/history/messages"
@@ -127,7 +127,7 @@ func (a *adminCommand) suggestWildcard(filter string) {
 		return
 	}
 	below := strings.TrimSuffix(filter, "/") + "/+/#"
-	var page admin.Page[admin.PastMessage]
+	var page adminapi.Page[adminapi.PastMessage]
 	v := url.Values{"filter": {below}, "limit": {"1"}, "order": {"newest"}}
 	if a.call(a.ctx, http.MethodGet, historyPath+"?"+v.Encode(), nil, &page) == nil && len(page.Items) > 0 {
 		fmt.Fprintf(a.errs, "millrace: no messages on %s, but there are messages on subtopics such as %s; try '%s'\n",
@@ -212,7 +212,7 @@ func (a *adminCommand) printHistory(filter string, since, until *pastTimeFlag, l
 	hide := showElapsed(a.errs, "searching the history")
 	defer hide()
 	if last == 0 {
-		err := eachPage(a.ctx, &a.adminFlags, historyPath, "after", v, func(list []admin.PastMessage) (bool, error) {
+		err := eachPage(a.ctx, &a.adminFlags, historyPath, "after", v, func(list []adminapi.PastMessage) (bool, error) {
 			if len(list) > 0 {
 				hide()
 			}
@@ -225,8 +225,8 @@ func (a *adminCommand) printHistory(filter string, since, until *pastTimeFlag, l
 		return err
 	}
 	v.Set("order", "newest")
-	var all []admin.PastMessage
-	err := eachPage(a.ctx, &a.adminFlags, historyPath, "after", v, func(list []admin.PastMessage) (bool, error) {
+	var all []adminapi.PastMessage
+	err := eachPage(a.ctx, &a.adminFlags, historyPath, "after", v, func(list []adminapi.PastMessage) (bool, error) {
 		all = append(all, list[:min(len(list), last-len(all))]...)
 		return len(all) < last, nil
 	})
@@ -252,7 +252,7 @@ const gapQueryTimeout = 20 * time.Second
 func (a *adminCommand) warnAboutGaps(query string) {
 	ctx, cancel := context.WithTimeout(a.ctx, gapQueryTimeout)
 	defer cancel()
-	var gaps admin.Page[admin.Gap]
+	var gaps adminapi.Page[adminapi.Gap]
 	if err := a.call(ctx, http.MethodGet, "/api/v1/history/gaps?"+query, nil, &gaps); err != nil {
 		fmt.Fprintln(a.errs, "millrace: messages may be missing: failed to check the history for gaps:", err)
 	}
@@ -263,7 +263,7 @@ func (a *adminCommand) warnAboutGaps(query string) {
 }
 
 // printMessages prints history messages in the selected output format, one per line.
-func (a *adminCommand) printMessages(list []admin.PastMessage) error {
+func (a *adminCommand) printMessages(list []adminapi.PastMessage) error {
 	a.printed += len(list)
 	table := bufio.NewWriter(a.out)
 	for i := range list {

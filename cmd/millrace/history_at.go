@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/history"
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/topic"
 )
 
@@ -31,9 +31,9 @@ func (a *adminCommand) historyAt(filter string, at *pastTimeFlag) error {
 	if !strings.ContainsAny(filter, "+#") {
 		v.Set("topic", filter)
 	}
-	var gaps []admin.Gap
+	var gaps []adminapi.Gap
 	for {
-		var tree admin.TopicTree
+		var tree adminapi.TopicTree
 		err := a.call(a.ctx, http.MethodGet, "/api/v1/history/topics?"+v.Encode(), nil, &tree)
 		if f, ok := errors.AsType[*apiError](err); ok && f.Code == "indexing" {
 			fmt.Fprintln(a.errs, "millrace:", err)
@@ -53,7 +53,7 @@ func (a *adminCommand) historyAt(filter string, at *pastTimeFlag) error {
 
 // printLast prints the last message of t if the topic matches filter. It fetches the message
 // separately if the topic listing omitted its payload.
-func (a *adminCommand) printLast(filter string, t *admin.PastTopic) error {
+func (a *adminCommand) printLast(filter string, t *adminapi.PastTopic) error {
 	switch {
 	case !topic.Match([]byte(filter), []byte(t.Topic)):
 		return nil
@@ -62,17 +62,17 @@ func (a *adminCommand) printLast(filter string, t *admin.PastTopic) error {
 	case t.Message == nil:
 		return nil
 	case t.Omitted == 0:
-		return a.printMessages([]admin.PastMessage{*t.Message})
+		return a.printMessages([]adminapi.PastMessage{*t.Message})
 	}
 	path, v := "/api/v1/history/retained?", url.Values{"filter": {t.Topic}}
 	if t.Message.Time != "" {
 		path = "/api/v1/history/messages?"
 		v.Set("since", t.Message.Time)
-		v.Set("until", admin.Date(parseAPITime(t.Message.Time).Add(time.Millisecond)))
+		v.Set("until", adminapi.Date(parseAPITime(t.Message.Time).Add(time.Millisecond)))
 		v.Set("order", "newest")
 		v.Set("limit", "1")
 	}
-	var page admin.Page[admin.PastMessage]
+	var page adminapi.Page[adminapi.PastMessage]
 	if err := a.call(a.ctx, http.MethodGet, path+v.Encode(), nil, &page); err != nil {
 		return err
 	}
@@ -83,19 +83,19 @@ func (a *adminCommand) printLast(filter string, t *admin.PastTopic) error {
 // unsorted, and there can be millions, so it sorts only as many as it may buffer.
 func (a *adminCommand) printRetained(filter string) error {
 	const maxBuffered = 16 << 20
-	var buffered []admin.PastMessage
+	var buffered []adminapi.PastMessage
 	size := 0
 	flush := func() error {
-		slices.SortFunc(buffered, func(a, b admin.PastMessage) int { return strings.Compare(a.Topic, b.Topic) })
+		slices.SortFunc(buffered, func(a, b adminapi.PastMessage) int { return strings.Compare(a.Topic, b.Topic) })
 		err := a.printMessages(buffered)
 		buffered, size = buffered[:0], 0
 		return err
 	}
 	v := url.Values{"filter": {filter}, "limit": {"1000"}, "payloads": {"true"}}
-	err := eachPage(a.ctx, &a.adminFlags, "/api/v1/retained/messages", "after", v, func(page []admin.RetainedMessage) (bool, error) {
+	err := eachPage(a.ctx, &a.adminFlags, "/api/v1/retained/messages", "after", v, func(page []adminapi.RetainedMessage) (bool, error) {
 		for _, m := range page {
 			size += len(m.Topic) + len(payloadText(m.Payload, m.PayloadBase64))
-			buffered = append(buffered, admin.PastMessage{
+			buffered = append(buffered, adminapi.PastMessage{
 				Time: m.Time, Topic: m.Topic, QoS: m.QoS, Retain: true, Expires: m.Expires,
 				Payload: m.Payload, PayloadBase64: m.PayloadBase64, Properties: m.Properties,
 			})
@@ -111,7 +111,7 @@ func (a *adminCommand) printRetained(filter string) error {
 // retainedAt prints the messages that match filter and were retained at the given time.
 func (a *adminCommand) retainedAt(filter string, at *pastTimeFlag) error {
 	v := url.Values{"filter": {filter}, "at": {at.String()}}
-	var list admin.RetainedAt
+	var list adminapi.RetainedAt
 	err := a.call(a.ctx, http.MethodGet, "/api/v1/history/retained?"+v.Encode(), nil, &list)
 	for i := 0; i < len(list.Items) && err == nil; i++ {
 		if m := &list.Items[i]; m.Unknown != "" {
@@ -150,7 +150,7 @@ func (a *adminCommand) printNoValue(name string, cause history.GapCause) (err er
 // warnAboutValues prints warnings to standard error. It first explains why some of the printed
 // values are unknown. Then, for each distinct cause in gaps, it warns that topics may be missing
 // from the output.
-func (a *adminCommand) warnAboutValues(gaps []admin.Gap) {
+func (a *adminCommand) warnAboutValues(gaps []adminapi.Gap) {
 	for _, cause := range a.unknown {
 		fmt.Fprintf(a.errs, "millrace: some values are unknown (%s): %s\n", printable(string(cause)), cause.Explain())
 	}

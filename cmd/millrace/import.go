@@ -14,14 +14,14 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/internal/node/migration"
 )
 
 // importOptions holds the flags of `millrace import`.
 type importOptions struct {
 	adminFlags
-	admin.ImportParams
+	adminapi.ImportParams
 	output string
 }
 

@@ -8,7 +8,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 )
 
 const keysPath = "/api/v1/keys"
@@ -44,9 +44,9 @@ nothing else. With the role provisioner, it only manages the users of its groups
 		if user != "" && !c.Flags().Changed("role") {
 			role = "user"
 		}
-		request := admin.NewAPIKey{Role: role, User: user, Groups: groups, Tenant: admin.TenantField(tenant), Duration: formatLifetime(c, lifetime)}
-		var k admin.APIKey
-		if err := q.call(q.ctx, http.MethodPost, admin.PathOf(keysPath, args[0]), request, &k); err != nil {
+		request := adminapi.NewAPIKey{Role: role, User: user, Groups: groups, Tenant: adminapi.TenantField(tenant), Duration: formatLifetime(c, lifetime)}
+		var k adminapi.APIKey
+		if err := q.call(q.ctx, http.MethodPost, adminapi.PathOf(keysPath, args[0]), request, &k); err != nil {
 			return err
 		}
 		if !q.json() {
@@ -67,7 +67,7 @@ func keyListCommand() *cobra.Command {
 	return q.bind(&cobra.Command{
 		Use: "list", Aliases: []string{"ls"}, Short: "List the API keys", Args: argRange(0, 0), Example: "  millrace key list",
 	}, func([]string) error {
-		return printList(&q, keysPath, nil, 0, newTextTable(q.out, "NAME", "ROLE", "CREATED", "BY", "EXPIRES", "TENANT", "USER OR GROUPS"), func(k *admin.APIKey) []string {
+		return printList(&q, keysPath, nil, 0, newTextTable(q.out, "NAME", "ROLE", "CREATED", "BY", "EXPIRES", "TENANT", "USER OR GROUPS"), func(k *adminapi.APIKey) []string {
 			return []string{k.Name, k.Role, formatLocalDate(k.Created, "-"), printable(k.By), formatLocalDate(k.Expires, "never"), k.Tenant, printable(k.User + strings.Join(k.Groups, ","))}
 		})
 	})
@@ -78,7 +78,7 @@ func keyRevokeCommand() *cobra.Command {
 	return q.bind(&cobra.Command{
 		Use: "revoke KEY", Short: "Revoke an API key", Args: argRange(1, 1), Example: "  millrace key revoke deploy",
 	}, func(args []string) error {
-		if err := q.call(q.ctx, http.MethodDelete, admin.PathOf(keysPath, args[0]), nil, nil); err != nil {
+		if err := q.call(q.ctx, http.MethodDelete, adminapi.PathOf(keysPath, args[0]), nil, nil); err != nil {
 			return err
 		}
 		return q.printResult(map[string]string{"revoked": args[0]}, "revoked the key %s", args[0])

@@ -12,7 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	terminal "github.com/millrace-mq/millrace/internal/cli/screen"
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 )
 
 // This file has the commands that inspect or reload all nodes of a cluster.
@@ -56,7 +56,7 @@ previous settings.`,
 		Example: "  millrace reload\n  millrace reload --all",
 		Args:    argRange(0, 0),
 	}, func([]string) error {
-		var r admin.Reloaded
+		var r adminapi.Reloaded
 		path := withNode(fmt.Sprintf("/api/v1/reload?all=%t&ignore_edits=%t", all, ignoresEdits), node)
 		if err := q.call(q.ctx, http.MethodPost, path, nil, &r); err != nil {
 			return err
@@ -81,7 +81,7 @@ previous settings.`,
 }
 
 // describeReload returns the lines that describe the result on each node.
-func describeReload(r *admin.Reloaded) string {
+func describeReload(r *adminapi.Reloaded) string {
 	var lines []string
 	for _, n := range r.Nodes {
 		switch {
@@ -100,7 +100,7 @@ func describeReload(r *admin.Reloaded) string {
 			lines = append(lines, n.Node+": not applied: "+strings.Join(n.Unapplied, ", "))
 		}
 		if n.KeptConnections > 0 {
-			lines = append(lines, n.Node+": "+admin.DescribeKeptConnections(n.KeptConnections))
+			lines = append(lines, n.Node+": "+adminapi.DescribeKeptConnections(n.KeptConnections))
 		}
 		if n.Invalid != "" {
 			lines = append(lines, n.Node+": invalid: "+n.Invalid)
@@ -123,7 +123,7 @@ func configShowCommand() *cobra.Command {
 		Use: "show [PREFIX]", Short: "Show the settings in effect on a running node or cluster, with secrets masked", Args: argRange(0, 1),
 		Example: "  millrace config show limits.\n  millrace config show --node n2",
 	}, func(args []string) error {
-		return q.printSettings(withNode("/api/v1/config", node), func(s *admin.Setting) bool {
+		return q.printSettings(withNode("/api/v1/config", node), func(s *adminapi.Setting) bool {
 			return strings.HasPrefix(s.Key, cmp.Or(args...)) && (s.Differs || !differing)
 		})
 	})
@@ -133,13 +133,13 @@ func configShowCommand() *cobra.Command {
 }
 
 // printSettings prints the selected settings with one column per node.
-func (a *adminCommand) printSettings(path string, selected func(*admin.Setting) bool) error {
-	var all admin.Settings
+func (a *adminCommand) printSettings(path string, selected func(*adminapi.Setting) bool) error {
+	var all adminapi.Settings
 	if err := a.call(a.ctx, http.MethodGet, path, nil, &all); err != nil {
 		return err
 	}
 	a.warnIfPartial(all.Missing)
-	all.Items = slices.DeleteFunc(all.Items, func(s admin.Setting) bool { return !selected(&s) })
+	all.Items = slices.DeleteFunc(all.Items, func(s adminapi.Setting) bool { return !selected(&s) })
 	var rows [][]string
 	for _, s := range all.Items {
 		if a.json() {
@@ -171,7 +171,7 @@ func statusCommand() *cobra.Command {
 		Use: "status", Short: "Show the load of each node and the active alarms", Args: argRange(0, 0),
 		Example: "  millrace status\n  millrace status -o json | jq .alarms",
 	}, func([]string) error {
-		var o admin.Overview
+		var o adminapi.Overview
 		if err := q.call(q.ctx, http.MethodGet, withNode("/api/v1/overview", node), nil, &o); err != nil {
 			return err
 		}
@@ -185,9 +185,9 @@ func statusCommand() *cobra.Command {
 	return c
 }
 
-func (a *adminCommand) printStatus(o *admin.Overview) error {
+func (a *adminCommand) printStatus(o *adminapi.Overview) error {
 	if len(o.Nodes) == 0 {
-		o.Nodes = []admin.NodeSummary{{
+		o.Nodes = []adminapi.NodeSummary{{
 			Name: o.Node, Version: o.Version, Ready: o.Ready, Clients: o.Clients, MessagesIn: o.Rates["messages_in"], MessagesOut: o.Rates["messages_out"], Memory: o.Memory, Disk: o.Disk,
 		}}
 	}
@@ -237,7 +237,7 @@ func auditCommand() *cobra.Command {
 		if node != "" {
 			v.Set("node", node)
 		}
-		return printList(&q, "/api/v1/audit", v, limit, newTextTable(q.out, "TIME", "NODE", "CALLER", "ROLE", "STATUS", "REQUEST"), func(d *admin.Deed) []string {
+		return printList(&q, "/api/v1/audit", v, limit, newTextTable(q.out, "TIME", "NODE", "CALLER", "ROLE", "STATUS", "REQUEST"), func(d *adminapi.Deed) []string {
 			return []string{formatLocalDate(d.Time, "-"), cmp.Or(d.Node, "-"), printable(d.Who), d.Role, fmt.Sprint(d.Status), printable(strings.TrimSpace(d.Method + " " + d.Path + " " + d.Details))}
 		})
 	})
@@ -262,7 +262,7 @@ were disconnected and the messages that were dropped.`,
 		if kind != "" {
 			v.Set("kind", kind)
 		}
-		return printList(&q, "/api/v1/timeline", v, limit, newTextTable(q.out, "TIME", "KIND", "SEVERITY", "SEEN BY", "SUBJECT", "EVENT"), func(e *admin.TimelineEvent) []string {
+		return printList(&q, "/api/v1/timeline", v, limit, newTextTable(q.out, "TIME", "KIND", "SEVERITY", "SEEN BY", "SUBJECT", "EVENT"), func(e *adminapi.TimelineEvent) []string {
 			text := e.Text
 			if e.Code != "" {
 				text = e.Code + ": " + text

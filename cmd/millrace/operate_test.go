@@ -10,7 +10,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 )
 
 // A lifetime of zero must not be taken for an unlimited one.
@@ -29,7 +29,7 @@ func TestZeroLifetimeIsRejected(t *testing.T) {
 
 func TestStatusListsNodesWithoutData(t *testing.T) {
 	api := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		_ = json.NewEncoder(w).Encode(admin.Overview{Nodes: []admin.NodeSummary{{Name: "n2", Ready: true}}, Missing: []string{"n1", "n3"}})
+		_ = json.NewEncoder(w).Encode(adminapi.Overview{Nodes: []adminapi.NodeSummary{{Name: "n2", Ready: true}}, Missing: []string{"n1", "n3"}})
 	}))
 	defer api.Close()
 	out, err := command(t, "", "status", "--admin", api.URL)
@@ -47,7 +47,7 @@ func TestExplainReportsDelayedConnects(t *testing.T) {
 			node.ServeHTTP(w, r)
 			return
 		}
-		_ = json.NewEncoder(w).Encode(admin.Overview{Alarms: []admin.Alarm{{Code: "connect_overload", Text: alarm}}})
+		_ = json.NewEncoder(w).Encode(adminapi.Overview{Alarms: []adminapi.Alarm{{Code: "connect_overload", Text: alarm}}})
 	}))
 	defer api.Close()
 	out, err := command(t, "", "explain", "meter", "--admin", api.URL)

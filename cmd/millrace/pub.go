@@ -11,7 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/millrace-mq/millrace/internal/cli/pubsub"
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/topic"
@@ -229,12 +229,12 @@ func (o *pubOptions) reporter(name string, out io.Writer) (func(*client.Token) e
 	case "json":
 		return func(t *client.Token) error {
 			return writeJSON(out, struct {
-				Topic      string            `json:"topic"`
-				QoS        byte              `json:"qos"`
-				Code       byte              `json:"code"`
-				Reason     string            `json:"reason"`
-				Properties *admin.Properties `json:"properties,omitempty"`
-			}{name, o.qos, byte(t.Code()), t.Code().String(), admin.PropertiesOf(t.Properties())})
+				Topic      string               `json:"topic"`
+				QoS        byte                 `json:"qos"`
+				Code       byte                 `json:"code"`
+				Reason     string               `json:"reason"`
+				Properties *adminapi.Properties `json:"properties,omitempty"`
+			}{name, o.qos, byte(t.Code()), t.Code().String(), adminapi.PropertiesOf(t.Properties())})
 		}, nil
 	}
 	return nil, fmt.Errorf("invalid --output %s: must be text or json", o.output)

@@ -17,7 +17,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/history"
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 	"github.com/millrace-mq/millrace/internal/queues"
 )
@@ -101,7 +101,7 @@ const queuesPath = "/api/v1/queues"
 
 // queuePath returns the admin API path of a queue, or of one of its subresources.
 func queuePath(name string, below ...string) string {
-	return admin.PathOf(queuesPath, append([]string{name}, below...)...)
+	return adminapi.PathOf(queuesPath, append([]string{name}, below...)...)
 }
 
 // callQueue sends an admin API request for the named queue and wraps errors with queueError.
@@ -142,7 +142,7 @@ func (a *adminCommand) suggestQueues(name string) []string {
 
 // queueNames returns the names of the first 1000 queues, or nil if the request fails.
 func (a *adminCommand) queueNames() (names []string) {
-	var page admin.Page[admin.Queue]
+	var page adminapi.Page[adminapi.Queue]
 	if a.call(a.ctx, http.MethodGet, queuesPath+"?limit=1000", nil, &page) != nil {
 		return nil
 	}
@@ -187,7 +187,7 @@ func queueListCommand() *cobra.Command {
 		Example: "  millrace queue list\n  millrace queue list -o json | jq -r .name",
 	}, func([]string) error {
 		t := newTextTable(q.out, "QUEUE", "PARTITIONS", "GROUPS", "CONSUMERS", "MESSAGES", "DEPTH", "SIZE", "IN FLIGHT", "DEAD LETTERS", "STATE")
-		printPage := newPagePrinter(&q, 0, t, func(s *admin.Queue) []string {
+		printPage := newPagePrinter(&q, 0, t, func(s *adminapi.Queue) []string {
 			return []string{
 				s.Name, fmt.Sprint(s.Partitions), fmt.Sprint(s.Groups), fmt.Sprint(s.Consumers), fmt.Sprint(s.Messages), fmt.Sprint(s.Depth), formatBytes(int64(s.Bytes)),
 				fmt.Sprint(s.InFlight), fmt.Sprint(s.DeadLetters), stateOf(s),
@@ -196,14 +196,14 @@ func queueListCommand() *cobra.Command {
 		if err := q.checkTenantExists(); err != nil {
 			return err
 		}
-		return eachPage(q.ctx, &q.adminFlags, queuesPath, "after", url.Values{"limit": {"1000"}}, func(list []admin.Queue) (bool, error) {
+		return eachPage(q.ctx, &q.adminFlags, queuesPath, "after", url.Values{"limit": {"1000"}}, func(list []adminapi.Queue) (bool, error) {
 			return printPage(q.selectQueues(list))
 		})
 	})
 }
 
 // selectQueues returns the queues of the selected tenant with their local names, or all queues.
-func (a *adminCommand) selectQueues(list []admin.Queue) (selected []admin.Queue) {
+func (a *adminCommand) selectQueues(list []adminapi.Queue) (selected []adminapi.Queue) {
 	if a.tenant == "" {
 		return list
 	}
@@ -216,7 +216,7 @@ func (a *adminCommand) selectQueues(list []admin.Queue) (selected []admin.Queue)
 	return selected
 }
 
-func stateOf(s *admin.Queue) string {
+func stateOf(s *adminapi.Queue) string {
 	state := "open"
 	if s.Paused {
 		state = "paused"
@@ -241,7 +241,7 @@ If a client keeps publishing to the queue, it is created again unless queues.aut
 	c.Flags().BoolVarP(&yes, "yes", "y", false, "skip the confirmation prompt")
 	return q.bindQueue(c, func(args []string) error {
 		name := args[0]
-		var s admin.Queue
+		var s adminapi.Queue
 		if err := q.callQueue(http.MethodGet, name, queuePath(name), nil, &s); err != nil {
 			return err
 		}
@@ -266,7 +266,7 @@ func queuePurgeCommand() *cobra.Command {
 	c.Flags().BoolVar(&unmatched, "unmatched", false, "delete only the messages that no consumer group matches")
 	return q.bindQueue(c, func(args []string) error {
 		name := args[0]
-		var s admin.Queue
+		var s adminapi.Queue
 		if err := q.callQueue(http.MethodGet, name, queuePath(name), nil, &s); err != nil {
 			return err
 		}
@@ -277,7 +277,7 @@ func queuePurgeCommand() *cobra.Command {
 		if err := confirm(c, yes, "this permanently deletes %s from queue %s", count, name); err != nil {
 			return err
 		}
-		var p admin.Purged
+		var p adminapi.Purged
 		if err := q.callQueue(http.MethodPost, name, path, nil, &p); err != nil {
 			return err
 		}
@@ -296,7 +296,7 @@ func queuePauseCommand(pause bool) *cobra.Command {
 	return q.bindQueue(&cobra.Command{
 		Use: verb + " NAME", Short: short, Args: argRange(1, 1), Example: "  millrace queue " + verb + " orders",
 	}, func(args []string) error {
-		var s admin.Queue
+		var s adminapi.Queue
 		if err := q.callQueue(http.MethodPost, args[0], queuePath(args[0], verb), nil, &s); err != nil {
 			return err
 		}
@@ -386,8 +386,8 @@ func parseLetters(texts []string) (letters []queues.MessageID, err error) {
 // slice is not nil, it moves only the messages listed there. Otherwise it moves up to limit of the
 // existing dead letters, or all of them if limit is 0. After an interrupt, it completes the
 // current request, so that the totals are exact.
-func (a *adminCommand) redrive(name string, limit int, chosen []queues.MessageID, p *progressLine) (total admin.Redriven, err error) {
-	var s admin.Queue
+func (a *adminCommand) redrive(name string, limit int, chosen []queues.MessageID, p *progressLine) (total adminapi.Redriven, err error) {
+	var s adminapi.Queue
 	if err := a.callQueue(http.MethodGet, name, queuePath(name), nil, &s); err != nil {
 		source := strings.TrimSuffix(name, catalog.DeadLetterSuffix)
 		// The dead-letter queue may not exist yet. That is not an error if the source queue exists.
@@ -404,7 +404,7 @@ func (a *adminCommand) redrive(name string, limit int, chosen []queues.MessageID
 		if a.ctx.Err() != nil {
 			return total, errors.New("the redrive was interrupted; run the command again to move the remaining dead letters")
 		}
-		var step admin.Redriven
+		var step adminapi.Redriven
 		body := map[string]any{"limit": min(left, redriveBatchSize)}
 		if chosen != nil {
 			body["letters"] = chosen[limit-left:]

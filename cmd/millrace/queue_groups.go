@@ -7,7 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 )
 
 func queueGroupsCommand() *cobra.Command {
@@ -52,15 +52,15 @@ is created again when one of its consumers subscribes.`,
 }
 
 // groupList returns all consumer groups of a queue. The list is small enough to hold in memory.
-func (a *adminCommand) groupList(name string) (all []admin.Group, err error) {
-	err = eachPage(a.ctx, &a.adminFlags, queuePath(name, "groups"), "after", url.Values{"limit": {"1000"}}, func(list []admin.Group) (bool, error) {
+func (a *adminCommand) groupList(name string) (all []adminapi.Group, err error) {
+	err = eachPage(a.ctx, &a.adminFlags, queuePath(name, "groups"), "after", url.Values{"limit": {"1000"}}, func(list []adminapi.Group) (bool, error) {
 		all = append(all, list...)
 		return true, nil
 	})
 	return all, err
 }
 
-func (a *adminCommand) printGroups(list []admin.Group) error {
+func (a *adminCommand) printGroups(list []adminapi.Group) error {
 	var rows [][]string
 	for _, g := range list {
 		kind := "group"
@@ -91,7 +91,7 @@ A queue with retention "work" deletes messages once all groups have acknowledged
 replay acknowledged messages, use a queue with retention "log".`,
 		Example: "  millrace queue seek audit reports earliest\n  millrace queue seek audit reports time:2026-01-02T15:04:05Z",
 	}, func(args []string) error {
-		var g admin.Group
+		var g adminapi.Group
 		if err := q.callQueue(http.MethodPost, args[0], queuePath(args[0], "groups", args[1], "seek"), map[string]string{"to": args[2]}, &g); err != nil {
 			return err
 		}

@@ -14,12 +14,12 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 )
 
 func queuePublishCommand() *cobra.Command {
 	var q adminCommand
-	var m admin.Publish
+	var m adminapi.Publish
 	var file, contentType string
 	var expiry time.Duration
 	var user []string
@@ -44,7 +44,7 @@ offset. To publish many messages, "millrace pub" is faster.`,
 		if m.PayloadBase64, err = loadPayload(args[1:], file, c.InOrStdin()); err != nil {
 			return err
 		}
-		p := &admin.Properties{ContentType: contentType}
+		p := &adminapi.Properties{ContentType: contentType}
 		if f.Changed("expiry") {
 			seconds, err := wholeSeconds("expiry", expiry)
 			if err != nil {
@@ -57,10 +57,10 @@ offset. To publish many messages, "millrace pub" is faster.`,
 			if !ok {
 				return fmt.Errorf("invalid --user-property %q: must be key=value", pair)
 			}
-			p.User = append(p.User, admin.User{Key: key, Value: value})
+			p.User = append(p.User, adminapi.User{Key: key, Value: value})
 		}
 		m.Properties = p
-		var s admin.Stored
+		var s adminapi.Stored
 		if err := q.callQueue(http.MethodPost, args[0], queuePath(args[0], "messages"), &m, &s); err != nil {
 			return err
 		}
@@ -83,7 +83,7 @@ it. "millrace queue publish" and "millrace queue peek" print the partition and t
 	}
 	c.Flags().IntVar(&partition, "partition", 0, "the message's partition `number`")
 	return q.bindQueue(c, func(args []string) error {
-		path := admin.PathOf(queuePath(args[0], "partitions"), strconv.Itoa(partition), "messages", args[1])
+		path := adminapi.PathOf(queuePath(args[0], "partitions"), strconv.Itoa(partition), "messages", args[1])
 		if err := q.callQueue(http.MethodDelete, args[0], path, nil, nil); err != nil {
 			return err
 		}
@@ -120,7 +120,7 @@ The table truncates long payloads. Use -o json for full payloads and all propert
 	c.Flags().IntVarP(&count, "count", "n", 10, "maximum number of messages to show (0 means all)")
 	return q.bindQueue(c, func(args []string) error {
 		name := args[0]
-		var s admin.Queue
+		var s adminapi.Queue
 		if err := q.callQueue(http.MethodGet, name, queuePath(name), nil, &s); err != nil {
 			return err
 		}
@@ -156,7 +156,7 @@ func (a *adminCommand) peek(name string, partition int, offset uint64, limit int
 		v.Set("limit", fmt.Sprint(min(page, limit)))
 	}
 	printPage := newPagePrinter(a, limit, t, messageRow)
-	err = eachPage(a.ctx, &a.adminFlags, queuePath(name, "messages"), "offset", v, func(list []admin.Message) (bool, error) {
+	err = eachPage(a.ctx, &a.adminFlags, queuePath(name, "messages"), "offset", v, func(list []adminapi.Message) (bool, error) {
 		if len(list) == 0 {
 			return true, nil // an empty page must not print the headings
 		}
@@ -166,7 +166,7 @@ func (a *adminCommand) peek(name string, partition int, offset uint64, limit int
 	return fetched, err
 }
 
-func messageRow(m *admin.Message) []string {
+func messageRow(m *adminapi.Message) []string {
 	payload := pluralize(len(m.PayloadBase64), "byte")
 	if m.Payload != nil {
 		payload = *m.Payload
@@ -199,8 +199,8 @@ shows. If one does not exist, none is deleted.`,
 			return err
 		}
 		name := strings.TrimSuffix(args[0], catalog.DeadLetterSuffix) + catalog.DeadLetterSuffix
-		var result admin.Purged
-		if err := q.callQueue(http.MethodPost, name, queuePath(name, "discard"), &admin.Discard{Letters: letters}, &result); err != nil {
+		var result adminapi.Purged
+		if err := q.callQueue(http.MethodPost, name, queuePath(name, "discard"), &adminapi.Discard{Letters: letters}, &result); err != nil {
 			return err
 		}
 		return q.printResult(result, "discarded %s", pluralize(result.Dropped, "dead letter"))

@@ -12,7 +12,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/millrace-mq/millrace/internal/config"
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 )
 
 // queueSettings collects the queue settings that were set with flags.
@@ -81,7 +81,7 @@ setting shows no default, its built-in default is 0, false or empty.`,
 	s.addFlags(c.Flags(), true)
 	yes := c.Flags().BoolP("yes", "y", false, "do not ask, even if a capture filter shows topics to consumers that may not read them")
 	return q.bindQueue(c, func(args []string) error {
-		var made admin.Queue
+		var made adminapi.Queue
 		if err := q.changeQueue(c, *yes, http.MethodPost, args[0], queuesPath, map[string]any{"name": args[0], "settings": &s}, &made); err != nil {
 			return err
 		}
@@ -94,10 +94,10 @@ setting shows no default, its built-in default is 0, false or empty.`,
 
 // changeQueue is like callQueue. If the node needs a confirmation, it asks for one unless yes is
 // set, and repeats the request.
-func (a *adminCommand) changeQueue(c *cobra.Command, yes bool, method, name, path string, body any, result *admin.Queue) error {
+func (a *adminCommand) changeQueue(c *cobra.Command, yes bool, method, name, path string, body any, result *adminapi.Queue) error {
 	err := a.callQueue(method, name, path, body, result)
 	if failure, ok := errors.AsType[*apiError](err); ok && failure.Code == "unconfirmed" {
-		if err = confirm(c, yes, "%s", strings.TrimSuffix(failure.Message, admin.ConfirmHint)); err == nil {
+		if err = confirm(c, yes, "%s", strings.TrimSuffix(failure.Message, adminapi.ConfirmHint)); err == nil {
 			err = a.callQueue(method, name, path+"?confirm=true", body, result)
 		}
 	}
@@ -130,7 +130,7 @@ and asks before it drops messages. What the file of a standalone node sets canno
 		if len(s.given) == 0 {
 			return fmt.Errorf("queue %s: nothing to set; pass at least one setting flag (see --help)", args[0])
 		}
-		var now admin.Queue
+		var now adminapi.Queue
 		if err := q.changeQueue(c, *yes, http.MethodPatch, args[0], queuePath(args[0]), &s, &now); err != nil {
 			return err
 		}
@@ -141,9 +141,9 @@ and asks before it drops messages. What the file of a standalone node sets canno
 // queueDetail is the output of `millrace queue show`: a queue with its partitions and consumer
 // groups.
 type queueDetail struct {
-	admin.Queue
-	PartitionList []admin.Partition `json:"partition_list"`
-	GroupList     []admin.Group     `json:"group_list"`
+	adminapi.Queue
+	PartitionList []adminapi.Partition `json:"partition_list"`
+	GroupList     []adminapi.Group     `json:"group_list"`
 }
 
 func queueShowCommand() *cobra.Command {
@@ -157,7 +157,7 @@ func queueShowCommand() *cobra.Command {
 		if err := q.callQueue(http.MethodGet, name, queuePath(name), nil, &d.Queue); err != nil {
 			return err
 		}
-		err := eachPage(q.ctx, &q.adminFlags, queuePath(name, "partitions"), "after", url.Values{"limit": {"1000"}}, func(list []admin.Partition) (bool, error) {
+		err := eachPage(q.ctx, &q.adminFlags, queuePath(name, "partitions"), "after", url.Values{"limit": {"1000"}}, func(list []adminapi.Partition) (bool, error) {
 			d.PartitionList = append(d.PartitionList, list...)
 			return true, nil
 		})
@@ -196,7 +196,7 @@ func (a *adminCommand) printQueue(d *queueDetail) error {
 	fmt.Fprintln(a.out)
 	rows = nil
 	headings := []string{"PARTITION", "START", "END", "DEPTH", "SIZE", "IN FLIGHT"}
-	shared := slices.ContainsFunc(d.PartitionList, func(p admin.Partition) bool { return p.Leader != 0 })
+	shared := slices.ContainsFunc(d.PartitionList, func(p adminapi.Partition) bool { return p.Leader != 0 })
 	if shared {
 		headings = append(headings, "LEADER", "IN SYNC", "BEHIND")
 	}
@@ -221,7 +221,7 @@ func (a *adminCommand) printQueue(d *queueDetail) error {
 
 // replicaCells returns three table cells for a partition: its leader, its in-sync replicas, and its
 // lagging replicas with their lag in bytes.
-func replicaCells(p *admin.Partition) []string {
+func replicaCells(p *adminapi.Partition) []string {
 	if p.Leader == 0 {
 		return []string{"none", "", ""}
 	}

@@ -9,12 +9,12 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 )
 
 func requestCommand() *cobra.Command {
 	var q adminCommand
-	var r admin.Request
+	var r adminapi.Request
 	var file string
 	var timeout, expiry time.Duration
 	c := &cobra.Command{
@@ -53,9 +53,9 @@ rejected, timed_out or unknown. See docs/integrations/fleet-back-end.md for deta
 			if err != nil {
 				return err
 			}
-			r.Properties = &admin.Properties{MessageExpiry: &seconds}
+			r.Properties = &adminapi.Properties{MessageExpiry: &seconds}
 		}
-		var result admin.RequestResult
+		var result adminapi.RequestResult
 		if err := q.call(q.ctx, http.MethodPost, "/api/v1/requests", &r, &result); err != nil {
 			return err
 		}
@@ -64,7 +64,7 @@ rejected, timed_out or unknown. See docs/integrations/fleet-back-end.md for deta
 }
 
 // printRequestResult prints a result. It returns an error unless the outcome is the awaited one.
-func (a *adminCommand) printRequestResult(result *admin.RequestResult, wait string) (err error) {
+func (a *adminCommand) printRequestResult(result *adminapi.RequestResult, wait string) (err error) {
 	succeeded := result.Outcome == wait || result.Reply != nil
 	switch reply := result.Reply; {
 	case a.json():

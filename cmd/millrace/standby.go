@@ -17,7 +17,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/node"
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/internal/node/storage"
 )
 
@@ -96,7 +96,7 @@ new cluster, but would go on serving clients and running connectors.`,
 }
 
 // printStandbys prints a line for each standby.
-func printStandbys(out io.Writer, standbys []admin.ClusterStandby) {
+func printStandbys(out io.Writer, standbys []adminapi.ClusterStandby) {
 	for _, s := range standbys {
 		state := "no recovery point"
 		if s.Lag != nil {
@@ -113,10 +113,10 @@ func printStandbys(out io.Writer, standbys []admin.ClusterStandby) {
 
 // removeStandby removes the standby with the given name. If there is none, it returns errNoNode.
 func (a *adminCommand) removeStandby(name string) error {
-	var s admin.Cluster
+	var s adminapi.Cluster
 	if err := a.call(a.ctx, http.MethodGet, clusterPath, nil, &s); err != nil {
 		return err
-	} else if !slices.ContainsFunc(s.Standbys, func(s admin.ClusterStandby) bool { return s.Name == name }) {
+	} else if !slices.ContainsFunc(s.Standbys, func(s adminapi.ClusterStandby) bool { return s.Name == name }) {
 		return errNoNode
 	} else if err := a.call(a.ctx, http.MethodDelete, clusterPath+"/standbys/"+url.PathEscape(name), nil, nil); err != nil {
 		return err

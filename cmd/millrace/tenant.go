@@ -12,7 +12,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/internal/platform/clock"
 )
 
@@ -42,7 +42,7 @@ func tenantListCommand() *cobra.Command {
 		Example: "  millrace tenant list\n  millrace tenant list -o json > usage.jsonl",
 	}, func([]string) error {
 		table := newTextTable(q.out, "TENANT", "STATE", "CLIENTS", "QUEUES", "MESSAGES IN", "MESSAGES OUT", "BYTES IN", "BYTES OUT", "STORED")
-		return printList(&q, tenantsPath, url.Values{"limit": {"1000"}}, 0, table, func(t *admin.Tenant) []string {
+		return printList(&q, tenantsPath, url.Values{"limit": {"1000"}}, 0, table, func(t *adminapi.Tenant) []string {
 			stored := t.Storage.RetainedBytes + t.Storage.QueuedBytes + t.Storage.QueueBytes
 			return []string{
 				t.Name, t.State, fmt.Sprint(t.Clients), fmt.Sprint(t.Queues), fmt.Sprint(t.MessagesIn), fmt.Sprint(t.MessagesOut),
@@ -53,8 +53,8 @@ func tenantListCommand() *cobra.Command {
 }
 
 // callTenant sends a request for a tenant, or for one of its subresources.
-func (a *adminCommand) callTenant(method, name, below string, in any) (t admin.TenantDetail, err error) {
-	err = a.call(a.ctx, method, admin.PathOf(tenantsPath, name)+below, in, &t)
+func (a *adminCommand) callTenant(method, name, below string, in any) (t adminapi.TenantDetail, err error) {
+	err = a.call(a.ctx, method, adminapi.PathOf(tenantsPath, name)+below, in, &t)
 	a.warnIfPartial(t.Missing)
 	return t, err
 }
@@ -80,7 +80,7 @@ func tenantShowCommand() *cobra.Command {
 	})
 }
 
-func describeTenantState(t *admin.TenantDetail) string {
+func describeTenantState(t *adminapi.TenantDetail) string {
 	text := t.State
 	if t.Since != "" {
 		text += " since " + formatLocalDate(t.Since, t.Since)
@@ -98,7 +98,7 @@ func describeTenantState(t *admin.TenantDetail) string {
 }
 
 // printTenantData prints what a tenant has.
-func printTenantData(w io.Writer, t *admin.Tenant) {
+func printTenantData(w io.Writer, t *adminapi.Tenant) {
 	s := &t.Storage
 	messages := func(count, bytes int64) string {
 		return pluralize(uint64(count), "message") + ", " + formatBytes(bytes)
@@ -114,7 +114,7 @@ func printTenantData(w io.Writer, t *admin.Tenant) {
 	}
 }
 
-func printTenantLimits(w io.Writer, limits []admin.TenantLimit) error {
+func printTenantLimits(w io.Writer, limits []adminapi.TenantLimit) error {
 	if len(limits) == 0 {
 		return nil
 	}
@@ -144,7 +144,7 @@ Banned (0x8A), however they log in. Its API keys can only read its state and usa
 Its data stays, but sessions and messages still expire. Backends and connectors can still reach its topics.`,
 		Example: "  millrace tenant suspend acme --reason 'unpaid invoice'",
 	}, func(args []string) error {
-		t, err := q.callTenant(http.MethodPost, args[0], "/suspend", admin.Suspension{Reason: reason})
+		t, err := q.callTenant(http.MethodPost, args[0], "/suspend", adminapi.Suspension{Reason: reason})
 		if err != nil {
 			return err
 		}
@@ -206,18 +206,18 @@ docs/security/tenants.md.`,
 	})
 }
 
-// stateAfterDeletion explains the states other than admin.TenantDeleted.
+// stateAfterDeletion explains the states other than adminapi.TenantDeleted.
 var stateAfterDeletion = map[string]string{
-	admin.TenantSuspended: `; the name stays suspended until you run "millrace tenant resume"`,
-	admin.TenantActive:    ", but a client or a backend is already using the name again",
+	adminapi.TenantSuspended: `; the name stays suspended until you run "millrace tenant resume"`,
+	adminapi.TenantActive:    ", but a client or a backend is already using the name again",
 }
 
 // deletionPollInterval is how often `tenant delete` asks for the progress.
 const deletionPollInterval = 500 * time.Millisecond
 
 // awaitDeletion prints the progress of a deletion until it has finished, and updates t.
-func (a *adminCommand) awaitDeletion(t *admin.TenantDetail) error {
-	for shown := ""; t.State == admin.TenantDeleting; {
+func (a *adminCommand) awaitDeletion(t *adminapi.TenantDetail) error {
+	for shown := ""; t.State == adminapi.TenantDeleting; {
 		if progress := describeDeletion(t); progress != shown {
 			shown = progress
 			fmt.Fprintln(a.errs, progress)
@@ -225,7 +225,7 @@ func (a *adminCommand) awaitDeletion(t *admin.TenantDetail) error {
 		clock.Sleep(a.ctx, deletionPollInterval)
 		next, err := a.callTenant(http.MethodGet, t.Name, "", nil)
 		if f, ok := errors.AsType[*apiError](err); ok && f.Code == "not_found" {
-			next, err = admin.TenantDetail{Tenant: admin.Tenant{Name: t.Name, State: admin.TenantDeleted}, Limits: []admin.TenantLimit{}}, nil
+			next, err = adminapi.TenantDetail{Tenant: adminapi.Tenant{Name: t.Name, State: adminapi.TenantDeleted}, Limits: []adminapi.TenantLimit{}}, nil
 		}
 		if err != nil {
 			return fmt.Errorf("%w; the deletion continues, and \"millrace tenant show %s\" shows its progress", err, t.Name)
@@ -235,7 +235,7 @@ func (a *adminCommand) awaitDeletion(t *admin.TenantDetail) error {
 	return nil
 }
 
-func describeDeletion(t *admin.TenantDetail) string {
+func describeDeletion(t *adminapi.TenantDetail) string {
 	text := fmt.Sprintf("deleting %s: %s, %s and %s left", t.Deletion.Step,
 		pluralize(uint64(t.Storage.Sessions), "session"), pluralize(uint64(t.Storage.RetainedMessages), "retained message"), pluralize(t.Queues, "queue"))
 	if t.Deletion.Error != "" {

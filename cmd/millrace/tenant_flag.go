@@ -10,7 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 )
 
@@ -96,7 +96,7 @@ func (a *adminCommand) checkTenantExists() error {
 	if a.tenant == "" {
 		return nil
 	}
-	err := a.call(a.ctx, http.MethodGet, admin.PathOf(tenantsPath, string(a.tenant)), nil, nil)
+	err := a.call(a.ctx, http.MethodGet, adminapi.PathOf(tenantsPath, string(a.tenant)), nil, nil)
 	if errors.As(err, &f) && f.Code == "not_found" {
 		return err
 	}
@@ -105,7 +105,7 @@ func (a *adminCommand) checkTenantExists() error {
 
 // findMessageTopic returns the topic of a message that matches filter in the list at path, or "".
 func (a *adminCommand) findMessageTopic(path, filter string) string {
-	var page admin.Page[struct{ Topic string }]
+	var page adminapi.Page[struct{ Topic string }]
 	query := url.Values{"filter": {filter}, "limit": {"1"}}
 	if a.call(a.ctx, http.MethodGet, path+"?"+query.Encode(), nil, &page) != nil || len(page.Items) == 0 {
 		return ""
@@ -140,7 +140,7 @@ func (a *adminCommand) reportOmittedTenants(path, filter string, hasMatched bool
 
 // findQueueInTenants returns a tenant that has a queue with the given local name, or "".
 func (a *adminCommand) findQueueInTenants(name string) (found tenant.ID) {
-	_ = eachPage(a.ctx, &a.adminFlags, queuesPath, "after", url.Values{"limit": {"1000"}}, func(list []admin.Queue) (bool, error) {
+	_ = eachPage(a.ctx, &a.adminFlags, queuesPath, "after", url.Values{"limit": {"1000"}}, func(list []adminapi.Queue) (bool, error) {
 		for i := range list {
 			if t, local := tenant.SplitQueue(list[i].Name); t != "" && local == name {
 				found = t

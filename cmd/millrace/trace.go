@@ -13,13 +13,13 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/millrace-mq/millrace/internal/config"
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 )
 
 func traceCommand() *cobra.Command {
 	var (
 		q        adminCommand
-		query    admin.TraceQuery
+		query    adminapi.TraceQuery
 		duration time.Duration
 		node     string
 	)
@@ -53,10 +53,10 @@ Tracing has negligible overhead. It stops after --for, or when you press Ctrl-C.
 			}
 		}
 		query.Client, query.Topic = globalClient(q.tenant, query.Client), globalFilter(q.tenant, query.Topic)
-		if query == (admin.TraceQuery{}) && q.tenant != "" {
+		if query == (adminapi.TraceQuery{}) && q.tenant != "" {
 			query.Topic = q.tenant.Filter("#")
 		}
-		if query == (admin.TraceQuery{}) {
+		if query == (adminapi.TraceQuery{}) {
 			return errors.New("nothing to trace: specify a client ID, an IP address or --topic")
 		}
 		if duration < time.Second || duration > time.Hour {
@@ -65,7 +65,7 @@ Tracing has negligible overhead. It stops after --for, or when you press Ctrl-C.
 		if err := q.checkTracedClient(query.Client); err != nil {
 			return err
 		}
-		return q.trace(admin.NewTrace{TraceQuery: query, Node: node, Duration: config.FormatDuration(duration)})
+		return q.trace(adminapi.NewTrace{TraceQuery: query, Node: node, Duration: config.FormatDuration(duration)})
 	})
 	f := c.Flags()
 	f.StringVar(&query.Client, "client", "", "trace this client `ID`")
@@ -82,7 +82,7 @@ func (a *adminCommand) checkTracedClient(id string) error {
 	if id == "" || a.tenant != "" {
 		return a.checkTenantExists()
 	}
-	err := a.call(a.ctx, http.MethodGet, admin.PathOf(clientsPath, id), nil, nil)
+	err := a.call(a.ctx, http.MethodGet, adminapi.PathOf(clientsPath, id), nil, nil)
 	if f, ok := errors.AsType[*apiError](err); ok && f.Code == "in_tenant" {
 		fmt.Fprintln(a.errs, "warning:", f.Message)
 	}
@@ -90,9 +90,9 @@ func (a *adminCommand) checkTracedClient(id string) error {
 }
 
 // trace starts a trace on the node, prints its records until it ends, and then deletes it.
-func (a *adminCommand) trace(n admin.NewTrace) error {
+func (a *adminCommand) trace(n adminapi.NewTrace) error {
 	const path = "/api/v1/traces"
-	var t admin.Trace
+	var t adminapi.Trace
 	if err := a.call(a.ctx, http.MethodPost, path, n, &t); err != nil {
 		return err
 	}
@@ -106,12 +106,12 @@ func (a *adminCommand) trace(n admin.NewTrace) error {
 		fmt.Fprintf(a.out, "tracing until %s; press Ctrl-C to stop\n", formatLocalTime(t.Ends))
 	}
 	a.warnIfPartial(t.Missing)
-	for r := (admin.TraceRecords{}); !r.Ended; {
+	for r := (adminapi.TraceRecords{}); !r.Ended; {
 		query := "wait=10&limit=1000"
 		if r.Cursor != "" { // the first request has no cursor
 			query += "&cursor=" + r.Cursor
 		}
-		r = admin.TraceRecords{}
+		r = adminapi.TraceRecords{}
 		if err := a.call(a.ctx, http.MethodGet, own+"/records?"+query, nil, &r); err != nil {
 			if errors.Is(err, context.Canceled) {
 				return nil
@@ -150,7 +150,7 @@ func formatLocalTime(date string) string {
 // formatTraceRecord formats a trace record as one line. The line has the time and the event,
 // followed by the client ID, topic, QoS, packet ID, reason and detail if they are present.
 // Connects, disconnects and refusals also show the client's address.
-func formatTraceRecord(r *admin.TraceRecord) string {
+func formatTraceRecord(r *adminapi.TraceRecord) string {
 	words := []string{formatLocalTime(r.Time), fmt.Sprintf("%-14s", strings.ReplaceAll(r.Event, "_", " "))}
 	if r.Node != "" {
 		words = slices.Insert(words, 1, r.Node)

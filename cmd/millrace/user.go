@@ -20,7 +20,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/millrace-mq/millrace/internal/access/users"
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/internal/platform/textfile"
 )
 
@@ -33,7 +33,7 @@ type userOptions struct {
 	generate  bool
 	scram     bool
 	c         *cobra.Command
-	affected  admin.AffectedConnections // by the last upload
+	affected  adminapi.AffectedConnections // by the last upload
 }
 
 func userCommand() *cobra.Command {
@@ -128,7 +128,7 @@ const firstUserNotice = "Clients must now authenticate with a username and passw
 
 // hasNoUsers reports whether the running node is known to have no users.
 func (u *userOptions) hasNoUsers() bool {
-	var page admin.Page[admin.Account]
+	var page adminapi.Page[adminapi.Account]
 	err := u.node.call(u.c.Context(), http.MethodGet, "/api/v1/users?limit=1", nil, &page)
 	return err == nil && len(page.Items) == 0
 }
@@ -213,7 +213,7 @@ func (u *userOptions) setPasswords(b *users.Batch) (err error) {
 		return err
 	}
 	out := bufio.NewWriter(u.c.OutOrStdout())
-	for _, generated := range admin.DescribeImport(b).Passwords {
+	for _, generated := range adminapi.DescribeImport(b).Passwords {
 		fmt.Fprintln(out, generated.User, generated.Password)
 	}
 	return out.Flush()
@@ -278,11 +278,11 @@ func userListCommand() *cobra.Command {
 	return c
 }
 
-func (u *userOptions) list(filter *userFilter) (all []admin.Account, err error) {
+func (u *userOptions) list(filter *userFilter) (all []adminapi.Account, err error) {
 	if u.path == "" {
 		parameters := filter.parameters()
 		parameters.Set("limit", "1000")
-		err = eachPage(u.c.Context(), &u.node, "/api/v1/users", "after", parameters, func(page []admin.Account) (bool, error) {
+		err = eachPage(u.c.Context(), &u.node, "/api/v1/users", "after", parameters, func(page []adminapi.Account) (bool, error) {
 			all = append(all, page...)
 			return true, nil
 		})
@@ -293,14 +293,14 @@ func (u *userOptions) list(filter *userFilter) (all []admin.Account, err error) 
 		return nil, err
 	}
 	for user := range f.Users(filter.Query) {
-		account := admin.DescribeUser(user)
+		account := adminapi.DescribeUser(user)
 		account.Source = "file"
 		all = append(all, account)
 	}
 	return all, nil
 }
 
-func printUsers(w io.Writer, output string, users []admin.Account) error {
+func printUsers(w io.Writer, output string, users []adminapi.Account) error {
 	switch output {
 	case "json":
 		lines := json.NewEncoder(w)
@@ -312,7 +312,7 @@ func printUsers(w io.Writer, output string, users []admin.Account) error {
 		return nil
 	case "text":
 		columns := []string{"USER", "SOURCE", "GROUPS", "SUPERUSER"}
-		if slices.ContainsFunc(users, func(u admin.Account) bool { return u.Tenant != "" }) {
+		if slices.ContainsFunc(users, func(u adminapi.Account) bool { return u.Tenant != "" }) {
 			columns = append(columns, "TENANT")
 		}
 		rows := make([][]string, len(users))

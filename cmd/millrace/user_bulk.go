@@ -17,7 +17,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/millrace-mq/millrace/internal/access/users"
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 )
 
 // userFilter holds the flags that select users.
@@ -72,7 +72,7 @@ command prints how many connections stay open. To close them in the same import,
 		if err != nil {
 			return err
 		}
-		result := admin.DescribeImport(b)
+		result := adminapi.DescribeImport(b)
 		result.AffectedConnections = u.affected
 		if output == "json" {
 			return json.NewEncoder(u.c.OutOrStdout()).Encode(result)

@@ -10,7 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/millrace-mq/millrace/internal/access/users"
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 )
 
 func userRemoveCommand() *cobra.Command {
@@ -27,8 +27,8 @@ prints their number. To delete them instead, pass --purge, or run "millrace user
 		Example: "  millrace user remove meter-7\n  millrace user remove stolen-1 --purge",
 		Args:    argRange(1, math.MaxInt),
 	}, func(names []string) error {
-		if purge && len(names) > admin.MaxPurgedUsers {
-			return fmt.Errorf("--purge takes at most %d users; no changes were made", admin.MaxPurgedUsers)
+		if purge && len(names) > adminapi.MaxPurgedUsers {
+			return fmt.Errorf("--purge takes at most %d users; no changes were made", adminapi.MaxPurgedUsers)
 		} else if purge && u.path != "" {
 			return errors.New(`--purge needs the admin API; edit the file without --purge, apply it, and then run "millrace user purge"`)
 		}
@@ -58,7 +58,7 @@ connector are deleted only if it records the publisher. The message history stay
 
 The users need not exist. A user that can still log in can publish again, so remove or ban it first.`,
 		Example: "  millrace user purge stolen-1",
-		Args:    argRange(1, admin.MaxPurgedUsers),
+		Args:    argRange(1, adminapi.MaxPurgedUsers),
 	}, func(names []string) error {
 		if u.path != "" {
 			return errors.New("a purge needs the admin API; omit --file")
@@ -75,7 +75,7 @@ func userMessagesPath(names []string) string {
 
 // countQueued returns the number of the users' queued messages as text, or "" if it is certainly 0.
 func (u *userOptions) countQueued(names []string) (string, error) {
-	var found admin.UserMessages
+	var found adminapi.UserMessages
 	switch err := u.node.call(u.c.Context(), http.MethodGet, userMessagesPath(names), nil, &found); {
 	case err != nil:
 		return "", err
@@ -92,7 +92,7 @@ func (u *userOptions) countQueued(names []string) (string, error) {
 func (u *userOptions) reportQueued(names []string) {
 	const hint = ` will still be delivered; to delete queued messages, run "millrace user purge NAME"`
 	out := u.c.ErrOrStderr()
-	if u.path != "" || len(names) > admin.MaxPurgedUsers {
+	if u.path != "" || len(names) > adminapi.MaxPurgedUsers {
 		fmt.Fprintln(out, "any queued messages of the removed users"+hint)
 	} else if count, err := u.countQueued(names); err != nil {
 		fmt.Fprintf(out, "cannot count the queued messages of the removed users: %v\n", err)

@@ -11,6 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker"
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminauth"
 	"github.com/millrace-mq/millrace/internal/node/explain"
 	"github.com/millrace-mq/millrace/internal/node/metrics"
 	"github.com/millrace-mq/millrace/internal/node/migration"
@@ -41,7 +42,7 @@ func adminOptions(cfg *config.Config, checkReady func() error, log *slog.Logger)
 	if p := &a.OIDC; p.Issuer != "" {
 		o.SignOn = &admin.SingleSignOn{
 			Issuer: p.Issuer, ClientID: p.ClientID, ClientSecret: string(p.ClientSecret), URL: p.URL, GroupsClaim: p.GroupsClaim, GroupsSeparator: p.GroupsSeparator, Scopes: p.Scopes,
-			Groups: map[admin.Role][]string{admin.Admin: p.Admins, admin.Operator: p.Operators, admin.Viewer: p.Viewers},
+			Groups: map[adminauth.Role][]string{adminauth.Admin: p.Admins, adminauth.Operator: p.Operators, adminauth.Viewer: p.Viewers},
 		}
 	}
 	return o

@@ -14,6 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker"
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/internal/node/bans"
 	"github.com/millrace-mq/millrace/internal/node/configuration"
 	"github.com/millrace-mq/millrace/internal/platform/secrets"
@@ -78,11 +79,11 @@ func (n *Node) checkProposal(own *configuration.Own, p *configuration.Proposal) 
 
 // applyVersion puts the catalog's current version into effect, together with the node settings of
 // own. The caller must hold n.reload.
-func (n *Node) applyVersion(ctx context.Context, own *configuration.Own) (admin.ReloadReport, error) {
+func (n *Node) applyVersion(ctx context.Context, own *configuration.Own) (adminapi.ReloadReport, error) {
 	state := n.settings.Read(own)
 	next, err := own.Config.With(state.Settings)
 	if err != nil {
-		return admin.ReloadReport{}, err
+		return adminapi.ReloadReport{}, err
 	}
 	return n.applySettings(ctx, own, state, next)
 }
@@ -105,15 +106,15 @@ func (n *Node) mergeSettings(next *config.Config) (c settingsChange, err error) 
 
 // applySettings puts next into effect, which consists of the node settings of own and the cluster
 // settings of state. The caller must hold n.reload.
-func (n *Node) applySettings(ctx context.Context, own *configuration.Own, state *configuration.State, next *config.Config) (admin.ReloadReport, error) {
+func (n *Node) applySettings(ctx context.Context, own *configuration.Own, state *configuration.State, next *config.Config) (adminapi.ReloadReport, error) {
 	c, err := n.mergeSettings(next)
 	if err != nil {
-		return admin.ReloadReport{}, err
+		return adminapi.ReloadReport{}, err
 	}
 	next.RegisterSecrets()
 	unavailable := findUnavailable(c.merged)
 	if err := n.applyAccess(c.merged, unavailable, state); err != nil {
-		return admin.ReloadReport{}, err
+		return adminapi.ReloadReport{}, err
 	}
 	cfg, isStarting := c.merged, n.status.Load() == nil
 	n.config = cfg
@@ -144,7 +145,7 @@ func (n *Node) applySettings(ctx context.Context, own *configuration.Own, state 
 	if slices.Contains(c.taken, "log.level") {
 		err = errors.Join(err, n.logs.SetLevel(cfg.Log.Level))
 	}
-	n.updateStatus(func(s *admin.ConfigStatus) {
+	n.updateStatus(func(s *adminapi.ConfigStatus) {
 		previous := s.Unavailable
 		s.Version, s.RestartRequired, s.Settings, s.Error = state.Version.Number, c.restart, cfg.ListSettings(), ""
 		s.Unavailable = describeUnavailable(unavailable)
@@ -154,7 +155,7 @@ func (n *Node) applySettings(ctx context.Context, own *configuration.Own, state 
 		wake.Signal(n.becameUnavailable)
 	}
 	n.routes = state.Routes()
-	return admin.ReloadReport{Applied: c.taken, RestartRequired: c.restart, Unavailable: n.status.Load().Unavailable}, err
+	return adminapi.ReloadReport{Applied: c.taken, RestartRequired: c.restart, Unavailable: n.status.Load().Unavailable}, err
 }
 
 // connectorsToRun returns the connectors that this node starts. It omits those whose URL is an
@@ -218,7 +219,7 @@ func (n *Node) applyChanges(rereads bool) {
 		defer cancel()
 		if report, err := n.applyVersion(ctx, n.own.Load()); err != nil {
 			n.log.Error("failed to apply the cluster settings; only their users and ACL rules are in effect", "version", number, "error", err)
-			n.updateStatus(func(s *admin.ConfigStatus) { s.Error = secrets.Mask(err.Error()) })
+			n.updateStatus(func(s *adminapi.ConfigStatus) { s.Error = secrets.Mask(err.Error()) })
 			n.failedVersion = number
 		} else if !rereads || len(report.Applied) > 0 {
 			n.log.Info("cluster settings changed", "version", n.status.Load().Version, "changed", report.Applied, "restart_required", report.RestartRequired)
@@ -231,7 +232,7 @@ func (n *Node) applyChanges(rereads bool) {
 }
 
 // checkSettingsChange validates proposed cluster settings on this node, and changes nothing.
-func (n *Node) checkSettingsChange(settings config.Document) (check admin.ConfigCheck, err error) {
+func (n *Node) checkSettingsChange(settings config.Document) (check adminapi.ConfigCheck, err error) {
 	own := n.own.Load()
 	current := n.store.Replicas.Table().Configuration.Current().Settings
 	if configuration.CheckReferences(settings, current, own.Config) != nil {
@@ -274,10 +275,10 @@ type nodeConfig struct{ n *Node }
 
 func (c nodeConfig) Store() *configuration.VersionStore { return c.n.settings }
 func (c nodeConfig) Read() *configuration.State         { return c.n.settings.Read(c.n.own.Load()) }
-func (c nodeConfig) Status() *admin.ConfigStatus        { return c.n.status.Load() }
+func (c nodeConfig) Status() *adminapi.ConfigStatus     { return c.n.status.Load() }
 func (c nodeConfig) Apply(rereads bool)                 { c.n.applyChanges(rereads) }
 
-func (c nodeConfig) Check(settings config.Document) (admin.ConfigCheck, error) {
+func (c nodeConfig) Check(settings config.Document) (adminapi.ConfigCheck, error) {
 	return c.n.checkSettingsChange(settings)
 }
 

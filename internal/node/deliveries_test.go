@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/internal/protocol/delivery"
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/test/wire"
@@ -54,8 +54,8 @@ func TestDeliveryEvents(t *testing.T) {
 		expectDelivery(events, "$deliveries/d/"+id+" queued")
 	}
 
-	first := decodeResponse[admin.Page[admin.SessionMessage]](r, "", "GET sessions/d/messages?limit=1")
-	rest := decodeResponse[admin.Page[admin.SessionMessage]](r, "", "GET sessions/d/messages?after="+first.Next)
+	first := decodeResponse[adminapi.Page[adminapi.SessionMessage]](r, "", "GET sessions/d/messages?limit=1")
+	rest := decodeResponse[adminapi.Page[adminapi.SessionMessage]](r, "", "GET sessions/d/messages?after="+first.Next)
 	if len(rest.Items) != 2 || rest.Next != "" || *rest.Items[0].Payload != "job/2" || rest.Items[0].DeliveryID != "job/2" {
 		t.Fatalf("got the pages %+v and %+v", first, rest)
 	}
@@ -76,10 +76,10 @@ func TestQueueMessageIsScheduledAndCanceled(t *testing.T) {
 	r := newRigWithoutRules(t)
 	r.expectStatus("", `POST queues {"name": "jobs"}`, http.StatusOK)
 	at := time.Now().Add(time.Hour).Truncate(time.Second)
-	later := decodeResponse[admin.Stored](r, "", fmt.Sprintf(`POST queues/jobs/messages {"payload": "later", "delay": %q}`, at.Format(time.RFC3339)))
+	later := decodeResponse[adminapi.Stored](r, "", fmt.Sprintf(`POST queues/jobs/messages {"payload": "later", "delay": %q}`, at.Format(time.RFC3339)))
 	worker := r.joinDevice("anna", "worker")
 	worker.Publish(wire.Publish{Topic: "$queue/jobs", Payload: "due", QoS: 1, Props: []wire.Prop{wire.User("delay", "2020-01-01T00:00:00+01:00")}})
-	waiting := decodeResponse[admin.Page[admin.Message]](r, "", "GET queues/jobs/messages").Items
+	waiting := decodeResponse[adminapi.Page[adminapi.Message]](r, "", "GET queues/jobs/messages").Items
 	if due, _ := time.Parse(time.RFC3339, waiting[0].NotBefore); due.Sub(at).Abs() > time.Second {
 		t.Errorf("the message is due at %v, want %v", due, at)
 	}

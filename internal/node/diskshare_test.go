@@ -14,7 +14,7 @@ import (
 	pebblefs "github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/millrace-mq/millrace/internal/config"
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/internal/node/storage"
 	"github.com/millrace-mq/millrace/internal/platform/clock"
 	"github.com/millrace-mq/millrace/internal/protocol/drop"
@@ -137,17 +137,17 @@ func (r *shareRig) receive(filter string, first, messages int) {
 	c.Leave()
 }
 
-func (r *shareRig) findAlarm(code, subject string) (admin.Alarm, bool) {
-	var o admin.Overview
+func (r *shareRig) findAlarm(code, subject string) (adminapi.Alarm, bool) {
+	var o adminapi.Overview
 	_, text := r.get("/api/v1/overview")
 	r.must(json.Unmarshal([]byte(text), &o))
-	if i := slices.IndexFunc(o.Alarms, func(a admin.Alarm) bool { return a.Code == code && a.Subject == subject }); i >= 0 {
+	if i := slices.IndexFunc(o.Alarms, func(a adminapi.Alarm) bool { return a.Code == code && a.Subject == subject }); i >= 0 {
 		return o.Alarms[i], true
 	}
-	return admin.Alarm{}, false
+	return adminapi.Alarm{}, false
 }
 
-func (r *shareRig) awaitAlarm(code, subject string) (a admin.Alarm) {
+func (r *shareRig) awaitAlarm(code, subject string) (a adminapi.Alarm) {
 	r.Helper()
 	r.waitUntil("the alarm "+code+" is raised", func() (ok bool) {
 		a, ok = r.findAlarm(code, subject)

@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"github.com/millrace-mq/millrace/internal/config"
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/internal/node/storage"
 	"github.com/millrace-mq/millrace/test/wire"
 )
@@ -39,7 +39,7 @@ func TestDiskUsageIsAttributed(t *testing.T) {
 	}
 	want := map[string]int64{"queue orders": 50, "backlog $share/workers/jobs": 30, "sessions ": 20, "connector cloud": 15, "retained ": 10}
 	isAttributed := func() bool {
-		var usage admin.DiskUsage
+		var usage adminapi.DiskUsage
 		_, text := n.get("/api/v1/disk")
 		n.must(json.Unmarshal([]byte(text), &usage))
 		got, sum := map[string]int64{}, int64(0)

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/internal/node/configuration"
 	"github.com/millrace-mq/millrace/internal/platform/secrets"
 	"github.com/millrace-mq/millrace/internal/store/datadir"
@@ -16,8 +16,8 @@ import (
 // This file reports the edits of a cluster node's own configuration that are not in effect.
 
 // updateStatus changes the node's status. The caller must hold n.reload.
-func (n *Node) updateStatus(change func(*admin.ConfigStatus)) {
-	status := admin.ConfigStatus{Node: n.name}
+func (n *Node) updateStatus(change func(*adminapi.ConfigStatus)) {
+	status := adminapi.ConfigStatus{Node: n.name}
 	if previous := n.status.Load(); previous != nil {
 		status = *previous
 	}
@@ -49,7 +49,7 @@ func (n *Node) reviewEdits(own *configuration.Own, ignoresEdits bool) {
 		}
 	}
 	n.baseline = next
-	n.updateStatus(func(s *admin.ConfigStatus) {
+	n.updateStatus(func(s *adminapi.ConfigStatus) {
 		if s.Unapplied, s.Invalid = unapplied, ""; len(unapplied) > 0 && own.Problem() != nil {
 			s.Invalid = secrets.Mask(own.Problem().Error())
 		}

@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"github.com/millrace-mq/millrace/internal/config"
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/test/wire"
 )
@@ -83,7 +83,7 @@ func TestUserKeyGetsNoMoreThanItsUser(t *testing.T) {
 	}
 	var topics []string
 	for after := ""; len(topics) < 5; {
-		page := decodeResponse[admin.Page[admin.RetainedMessage]](r, token, "GET retained/messages?limit=1&filter=state/%23"+after)
+		page := decodeResponse[adminapi.Page[adminapi.RetainedMessage]](r, token, "GET retained/messages?limit=1&filter=state/%23"+after)
 		topics, after = append(topics, page.Items[0].Topic), "&after="+page.Next
 		if strings.Contains(page.Next, "secret") {
 			t.Errorf("the cursor %s shows a topic that the user may not read", page.Next)
@@ -98,7 +98,7 @@ func TestUserKeyGetsNoMoreThanItsUser(t *testing.T) {
 	r.expectStatus(token, "GET retained/message?topic=state/secret", http.StatusForbidden)
 	r.expectStatus(token, "GET retained/message?topic=state/a", http.StatusOK)
 
-	id := decodeResponse[admin.Me](r, token, "GET me").Client
+	id := decodeResponse[adminapi.Me](r, token, "GET me").Client
 	if _, code := r.connect(wire.Connect{ClientID: id, Username: new("anna"), Password: new("anna")}); code != mqtt.ClientIdentifierNotValid {
 		t.Errorf("a client with the key's ID %s: %v", id, code)
 	}
@@ -152,7 +152,7 @@ func TestProvisionerStaysInItsScope(t *testing.T) {
 
 	r.expectStatus(token, `PUT users/c1 {"password": "x", `+charger+"}", http.StatusOK)
 	r.expectStatus(token, "POST user-import?generate=true username,groups\nc2,chargers", http.StatusOK)
-	if all := decodeResponse[admin.Page[admin.Account]](r, token, "GET users").Items; len(all) != 2 || all[0].Tenant != "a" || all[1].Tenant != "a" {
+	if all := decodeResponse[adminapi.Page[adminapi.Account]](r, token, "GET users").Items; len(all) != 2 || all[0].Tenant != "a" || all[1].Tenant != "a" {
 		t.Errorf("the key lists %+v", all)
 	}
 	r.expectStatus(token, "DELETE users/c1?purge=true", http.StatusForbidden)

@@ -25,6 +25,8 @@ import (
 	"github.com/millrace-mq/millrace/internal/connector"
 	_ "github.com/millrace-mq/millrace/internal/connector/kinds" // registers the drivers
 	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
+	"github.com/millrace-mq/millrace/internal/node/adminauth"
 	"github.com/millrace-mq/millrace/internal/node/bans"
 	"github.com/millrace-mq/millrace/internal/node/configuration"
 	"github.com/millrace-mq/millrace/internal/node/historyservice"
@@ -175,7 +177,7 @@ type Node struct {
 	starting   *startProgress
 	store      *storage.Storage
 	connectors *connector.Connectors // runs none until the listeners are open
-	userKeys   admin.UserKeys
+	userKeys   adminauth.UserKeys
 	peerRPC    *admin.PeerRPCHandlers
 	admin      *admin.Server // nil if the admin listener is disabled
 	name       string
@@ -185,9 +187,9 @@ type Node struct {
 	hadData    bool                           // the data directory existed before this start
 	source     func() (*config.Config, error) // loads the settings for a reload; may be nil
 	settings   *configuration.VersionStore
-	own        atomic.Pointer[configuration.Own]  // written under reload
-	status     atomic.Pointer[admin.ConfigStatus] // written under reload
-	parts      admin.NodeComponents               // set when the node has started
+	own        atomic.Pointer[configuration.Own]     // written under reload
+	status     atomic.Pointer[adminapi.ConfigStatus] // written under reload
+	parts      admin.NodeComponents                  // set when the node has started
 
 	reload            reloadLock     // guards the fields up to areProtectionsUnsaved
 	config            *config.Config // the settings currently in effect

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/config"
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/internal/protocol/presence"
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/test/wire"
@@ -168,7 +168,7 @@ func TestPresenceListsClientsWithoutASession(t *testing.T) {
 		var got []string
 		// The client leaves the registry just after its status is published.
 		for limit := time.Now().Add(time.Minute); ; time.Sleep(time.Millisecond) {
-			var page admin.Page[admin.Client]
+			var page adminapi.Page[adminapi.Client]
 			_, body := r.request("", "GET clients?"+query)
 			if got = nil; json.Unmarshal([]byte(body), &page) != nil || time.Now().After(limit) {
 				t.Fatalf("%q lists %s, want %s", query, body, want)

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/config"
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/internal/node/configuration"
 	"github.com/millrace-mq/millrace/internal/platform/secrets"
 )
@@ -33,7 +33,7 @@ func (n *Node) ReloadFiles() error {
 
 // reloadFiles implements ReloadFiles, and returns what it has applied. For ignoresEdits, see
 // configuration.Baseline.Compare.
-func (n *Node) reloadFiles(ignoresEdits bool) (report admin.ReloadReport, err error) {
+func (n *Node) reloadFiles(ignoresEdits bool) (report adminapi.ReloadReport, err error) {
 	names, err := n.ReloadCertificates()
 	for _, err := range splitErrors(err) {
 		n.log.Error("failed to reload certificate, keeping the previous one", "error", err)
@@ -89,7 +89,7 @@ func (n *Node) Reload(cfg *config.Config) error {
 }
 
 // reloadWith implements Reload. loadErr is the reason why cfg is nil.
-func (n *Node) reloadWith(cfg *config.Config, loadErr error, ignoresEdits bool) (report admin.ReloadReport, err error) {
+func (n *Node) reloadWith(cfg *config.Config, loadErr error, ignoresEdits bool) (report adminapi.ReloadReport, err error) {
 	defer n.cleanUpUsers()
 	n.reload.Lock()
 	defer n.reload.Unlock()
@@ -120,7 +120,7 @@ func (n *Node) reloadWith(cfg *config.Config, loadErr error, ignoresEdits bool) 
 	} else {
 		failure = secrets.Mask(err.Error())
 	}
-	n.updateStatus(func(s *admin.ConfigStatus) { s.ReloadError = failure })
+	n.updateStatus(func(s *adminapi.ConfigStatus) { s.ReloadError = failure })
 	return report, err
 }
 
@@ -132,7 +132,7 @@ func (n *Node) findStaleCRL() *error {
 	return n.staleCRL.Load()
 }
 
-func (n *Node) logReload(report *admin.ReloadReport) {
+func (n *Node) logReload(report *adminapi.ReloadReport) {
 	n.log.Info("users and ACL rules reloaded", "clients", n.Admits())
 	if len(report.Applied) > 0 {
 		n.log.Info("settings reloaded", "changed", report.Applied)
@@ -153,7 +153,7 @@ func (n *Node) logReload(report *admin.ReloadReport) {
 const commitTimeout = 20 * time.Second
 
 // replaceOwn puts cfg into effect as the node's own configuration. The caller must hold n.reload.
-func (n *Node) replaceOwn(cfg *config.Config) (report admin.ReloadReport, err error) {
+func (n *Node) replaceOwn(cfg *config.Config) (report adminapi.ReloadReport, err error) {
 	own, err := configuration.ReadOwn(cfg, n.hasDataDir, n.own.Load())
 	if err != nil {
 		return report, err
@@ -219,11 +219,11 @@ func (n *Node) ApplyConfig(ctx context.Context, cfg *config.Config) error {
 	if err := own.Problem(); err != nil {
 		return err
 	}
-	result, err := n.parts.ChangeConfig(ctx, "the program of "+n.name, admin.ConfirmsAll, func(current *configuration.State) (configuration.Content, error) {
+	result, err := n.parts.ChangeConfig(ctx, "the program of "+n.name, adminapi.ConfirmsAll, func(current *configuration.State) (configuration.Content, error) {
 		p := configuration.Proposal{From: current, Content: own.Content}
 		return p.Content, p.CheckOmissions(own.Config.Node.RunWithout)
 	})
-	if i := slices.IndexFunc(result.Nodes, func(s admin.ConfigStatus) bool { return s.Error != "" }); i >= 0 {
+	if i := slices.IndexFunc(result.Nodes, func(s adminapi.ConfigStatus) bool { return s.Error != "" }); i >= 0 {
 		return fmt.Errorf("version %d is not in effect on %s: %s", result.Version, result.Nodes[i].Node, result.Nodes[i].Error)
 	}
 	return err

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/config"
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
@@ -23,13 +23,13 @@ func decodeResponse[T any](r *reviewRig, token, line string) (out T) {
 }
 
 // startRequest sends a command, and returns a function that checks its outcome.
-func (r *reviewRig) startRequest(token, fields string) func(outcome string) admin.RequestResult {
+func (r *reviewRig) startRequest(token, fields string) func(outcome string) adminapi.RequestResult {
 	response := make(chan string, 1)
 	go func() { // exits with the request
 		_, body := r.request(token, "POST requests {"+fields+"}")
 		response <- body
 	}()
-	return func(outcome string) (result admin.RequestResult) {
+	return func(outcome string) (result adminapi.RequestResult) {
 		r.t.Helper()
 		if body := <-response; json.Unmarshal([]byte(body), &result) != nil || result.Outcome != outcome {
 			r.t.Fatalf("%s: got %s, want the outcome %s", fields, body, outcome)
@@ -179,7 +179,7 @@ func TestBatchReportsEachOutcome(t *testing.T) {
 	device := r.joinDevice("anna", "d")
 	r.expectStatus("", `POST queues {"name": "tiny", "settings": {"capture": ["big"], "max_message_size": 100}}`, http.StatusOK)
 	var all []string
-	for _, result := range decodeResponse[admin.BatchResult](r, "", `POST message-batches {"messages": [
+	for _, result := range decodeResponse[adminapi.BatchResult](r, "", `POST message-batches {"messages": [
 		{"topic": "commands/d", "payload": "1"}, {"topic": "other"}, {"topic": "a/#"}, {"topic": "$events/x"}, {"topic": "other", "qos": 0},
 		{"topic": "`+strings.Repeat("a/", 500)+`"}, {"topic": "big", "payload": "`+strings.Repeat("x", 200)+`"}, {"topic": "commands/d", "payload": "2", "qos": 2}]}`).Results {
 		all = append(all, result.Outcome)
@@ -207,7 +207,7 @@ func TestPublishesShareAConnectionAndAnAuditEntry(t *testing.T) {
 	if n := strings.Count(r.expectStatus("", "GET audit", http.StatusOK), "/messages"); n != 1 {
 		t.Errorf("20 publishes have %d audit entries", n)
 	}
-	if n := len(decodeResponse[admin.Page[admin.Client]](r, "", "GET clients?id=admin/").Items); n > 1 {
+	if n := len(decodeResponse[adminapi.Page[adminapi.Client]](r, "", "GET clients?id=admin/").Items); n > 1 {
 		t.Errorf("20 publishes have used %d clients", n)
 	}
 }

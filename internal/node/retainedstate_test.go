@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/config"
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
@@ -26,7 +26,7 @@ func TestRetainedPagesHavePayloadsAndTimes(t *testing.T) {
 	}
 	seen := map[string]bool{}
 	for i, query := 0, (url.Values{"filter": {"state/#"}}); i < count; i++ {
-		page := decodeResponse[admin.Page[admin.RetainedMessage]](nodes[i%2], "", "GET retained/messages?"+query.Encode())
+		page := decodeResponse[adminapi.Page[adminapi.RetainedMessage]](nodes[i%2], "", "GET retained/messages?"+query.Encode())
 		for _, m := range page.Items {
 			at, _ := time.Parse(time.RFC3339, m.Time)
 			if seen[m.Topic] || *m.Payload != payload || at.Before(began.Add(-time.Second)) || len(page.Items) > 11 {
@@ -50,7 +50,7 @@ func TestRetainedTimeSurvivesARestart(t *testing.T) {
 		if run == 0 {
 			r.expectStatus("", `POST messages {"topic": "a", "payload": "x", "retain": true}`, http.StatusOK)
 		}
-		times[decodeResponse[admin.RetainedMessage](r, "", "GET retained/message?topic=a").Time] = true
+		times[decodeResponse[adminapi.RetainedMessage](r, "", "GET retained/message?topic=a").Time] = true
 		if err := r.Stop(t.Context()); err != nil {
 			t.Fatal(err)
 		}

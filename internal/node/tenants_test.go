@@ -18,7 +18,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/access/users"
 	"github.com/millrace-mq/millrace/internal/config"
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/test/testcert"
 	"github.com/millrace-mq/millrace/test/wire"
@@ -133,7 +133,7 @@ func TestTenantAPIKey(t *testing.T) {
 		c.Publish(wire.Publish{Topic: name, Payload: name, QoS: 1, Retain: true})
 		c.Publish(wire.Publish{Topic: "$queue/" + name, Payload: name, QoS: 1})
 	}
-	var key admin.APIKey
+	var key adminapi.APIKey
 	if _, body := r.request(token, `POST keys/k {"role": "admin", "tenant": "a"}`); json.Unmarshal([]byte(body), &key) != nil || key.Token == "" {
 		t.Fatal(body)
 	}
@@ -442,7 +442,7 @@ func TestQuotaLimitsTheSettledMessagesOfAQueue(t *testing.T) {
 		reader.Ping() // the broker has read the acknowledgement
 	}
 	(&tight{T: t}).waitUntil("the settled messages are freed", func() bool {
-		var queue admin.Queue
+		var queue adminapi.Queue
 		_, body := r.request("", "GET queues/a:jobs")
 		return json.Unmarshal([]byte(body), &queue) == nil && queue.Bytes > 0 && queue.Bytes <= 2*limit
 	})
@@ -575,11 +575,11 @@ func TestTenantIsBilledForWhatItPublishes(t *testing.T) {
 func TestPagesOfTenants(t *testing.T) {
 	const token = "a token of the administrator"
 	r := newTenantRig(t, func(c *config.Config) { c.Admin.Token = token })
-	var key admin.APIKey
+	var key adminapi.APIKey
 	if _, body := r.request(token, `POST keys/k {"role": "viewer", "tenant": "a"}`); json.Unmarshal([]byte(body), &key) != nil {
 		t.Fatal(body)
 	}
-	list := func(token, query string) (page admin.Page[admin.Tenant]) {
+	list := func(token, query string) (page adminapi.Page[adminapi.Tenant]) {
 		if _, body := r.request(token, "GET tenants?"+query); json.Unmarshal([]byte(body), &page) != nil {
 			t.Fatal(body)
 		}

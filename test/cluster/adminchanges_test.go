@@ -18,7 +18,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/connector"
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/test/tier"
 	"github.com/millrace-mq/millrace/test/wire"
 )
@@ -57,6 +57,7 @@ var adminChecks = []adminCheck{
 	{"backlogs", (*adminRig).checkBacklogs, false, []string{"POST shared-groups/purge", "POST shared-groups/redrive", "POST shared-groups/delete"}},
 	{"alarms", (*adminRig).checkAlarms, false, []string{"POST alarms/dismiss"}},
 	{"connectors", (*adminRig).checkConnectors, false, []string{"POST connectors/{connector}/sync"}},
+	{"description", (*adminRig).checkReadOperations, true, nil},
 	{"placement", (*adminRig).checkPlacement, true, []string{
 		"POST cluster/transfer", "POST cluster/rebalance", "PUT cluster/nodes/{node}/drain", "DELETE cluster/nodes/{node}/drain",
 	}},
@@ -105,8 +106,7 @@ func (r *adminRig) checkAllOperationsAreListed() {
 	for _, c := range adminChecks {
 		unused = append(unused, c.operations...)
 	}
-	description := decodeAs[struct{ Paths map[string]map[string]any }](r, r.read("openapi.json"))
-	for path, methods := range description.Paths {
+	for path, methods := range r.description.Paths {
 		for method := range methods {
 			operation := strings.ToUpper(method) + " " + strings.TrimPrefix(path, "/api/v1/")
 			if i := slices.Index(unused, operation); i >= 0 {
@@ -131,6 +131,7 @@ type adminRig struct {
 	revoked         *atomic.Bool    // the HTTP service denies the user "external"
 	routes          *http.ServeMux  // the operations that the check lists
 	called          map[string]bool // by pattern in routes
+	description     *description    // nil while it is being loaded
 }
 
 const baseRules = `rules:
@@ -159,10 +160,11 @@ func newAdminRig(t *testing.T, n int, latency time.Duration) *adminRig {
 		}
 	})
 	index := map[uint64]int{}
-	for _, node := range decodeAs[admin.Cluster](r, r.read("cluster")).Nodes {
+	for _, node := range decodeAs[adminapi.Cluster](r, r.read("cluster")).Nodes {
 		index[node.Number] = int(node.Name[1] - '1')
 	}
 	r.by, r.other, r.last = index[1], index[2], index[3]
+	r.description = r.loadDescription()
 	return r
 }
 
@@ -187,7 +189,12 @@ func (r *adminRig) send(node int, token, operation, body string) adminResponse {
 	defer response.Body.Close()
 	text, err := io.ReadAll(response.Body)
 	r.must(err)
-	return adminResponse{response.StatusCode, string(text), response.Header.Get(admin.UnconfirmedHeader)}
+	if r.description != nil {
+		if err := r.description.check(q, body, response, text); err != nil {
+			r.t.Errorf("%s does not match the description: %v", operation, err)
+		}
+	}
+	return adminResponse{response.StatusCode, string(text), response.Header.Get(adminapi.UnconfirmedHeader)}
 }
 
 func (r *adminRig) must(err error) {
@@ -265,7 +272,7 @@ func decodeAs[T any](r *adminRig, text string) (v T) {
 }
 
 func (r *adminRig) checkKeys() {
-	key := decodeAs[admin.APIKey](r, r.change("POST keys/k", `{"role": "viewer"}`))
+	key := decodeAs[adminapi.APIKey](r, r.change("POST keys/k", `{"role": "viewer"}`))
 	r.expectToken(key.Token, http.StatusOK)
 	r.change("DELETE keys/k", "")
 	r.expectToken(key.Token, http.StatusUnauthorized)
@@ -282,7 +289,7 @@ func (r *adminRig) checkUsers() {
 	device.Write(wire.Pingreq())
 	device.Expect(wire.PINGRESP)
 	r.expectLogin("clara", "old", false)
-	login := decodeAs[admin.LoggedIn](r, r.change("POST login", `{"user": "clara", "password": "new"}`))
+	login := decodeAs[adminapi.LoggedIn](r, r.change("POST login", `{"user": "clara", "password": "new"}`))
 	r.expectToken(login.Token, http.StatusOK)
 	r.send(r.by, login.Token, "DELETE login", "")
 	r.expectToken(login.Token, http.StatusUnauthorized)
@@ -312,7 +319,7 @@ func (r *adminRig) checkRules() {
 		device.Publish(wire.Publish{Topic: topic, Payload: "reading", QoS: 1, Retain: true})
 		r.expect("retained/message?topic="+topic, "reading")
 	}
-	file := decodeAs[admin.RuleFile](r, r.change("GET access/rules", ""))
+	file := decodeAs[adminapi.RuleFile](r, r.change("GET access/rules", ""))
 	r.change("PUT access/rules", fmt.Sprintf(`{"version": %q, "text": %q, "confirm": true}`, file.Version, grant("first")))
 	expectGrant("first")
 	r.change("POST config", fmt.Sprintf(`{"rules": %q, "confirm_risks": true}`, grant("second")))
@@ -338,7 +345,7 @@ func (r *adminRig) checkBanAndPurge() {
 
 func (r *adminRig) checkTenants() {
 	r.change("PUT users/tina", `{"password": "secret", "tenant": "acme"}`)
-	key := decodeAs[admin.APIKey](r, r.change("POST keys/portal", `{"role": "viewer", "tenant": "acme"}`))
+	key := decodeAs[adminapi.APIKey](r, r.change("POST keys/portal", `{"role": "viewer", "tenant": "acme"}`))
 	device := r.join(r.other, wire.Connect{ClientID: "meter", Username: new("tina"), Password: new("secret")})
 	device.Publish(wire.Publish{Topic: "open/meter", Payload: "7", QoS: 1, Retain: true})
 	r.change("POST tenants/acme/suspend", "{}")
@@ -361,7 +368,7 @@ func (r *adminRig) checkSessions() {
 	expectClosed(device)
 	r.expect("clients/device", `"connected":false`)
 	r.change("POST messages", `{"topic": "open/command", "payload": "stale", "qos": 1}`)
-	if purged := decodeAs[admin.Purged](r, r.change("POST sessions/device/purge", "")); purged.Dropped != 1 {
+	if purged := decodeAs[adminapi.Purged](r, r.change("POST sessions/device/purge", "")); purged.Dropped != 1 {
 		r.t.Errorf("the purge has deleted %d messages, want 1", purged.Dropped)
 	}
 	r.expect("clients/device", `"subscriptions":1,"in_flight":0,"waiting":0`)
@@ -374,7 +381,10 @@ func (r *adminRig) checkCommands() {
 	device.Subscribe("open/charger", 1)
 	const command = `{"topic": "open/charger", "client": "charger", "reply_topic": "open/answer", "timeout": "1m"}`
 	response := make(chan adminResponse, 1)
-	go func() { response <- r.send(r.by, "", "POST requests", command) }() // exits with the request
+	sender := *r
+	sender.called = map[string]bool{}
+	// Exits with the request.
+	go func() { response <- sender.send(r.by, "", "POST requests", command) }()
 	device.Message()
 	if got := r.send(r.other, "", "POST requests", command); got.status != http.StatusConflict {
 		r.t.Errorf("a second request on the reply topic: got %+v", got)
@@ -388,14 +398,14 @@ func (r *adminRig) checkCommands() {
 	if got := r.change("POST requests", command); !strings.Contains(got, `"queued"`) {
 		r.t.Errorf("a request to the offline client: got %s", got)
 	}
-	waiting := decodeAs[admin.Page[admin.SessionMessage]](r, r.read("sessions/charger/messages")).Items
+	waiting := decodeAs[adminapi.Page[adminapi.SessionMessage]](r, r.read("sessions/charger/messages")).Items
 	r.change("DELETE sessions/charger/messages/"+waiting[0].ID, "")
 	r.expect("sessions/charger/messages", `"items":[]`)
 
 	r.change("POST queues", `{"name": "rollout", "settings": {"capture": ["open/rollout"]}}`)
 	r.change("POST message-batches", `{"messages": [{"topic": "open/rollout", "payload": "first"}, {"topic": "open/rollout"}]}`)
 	r.await("queues/rollout/messages", "first")
-	first := decodeAs[admin.Page[admin.Message]](r, r.read("queues/rollout/messages")).Items[0]
+	first := decodeAs[adminapi.Page[adminapi.Message]](r, r.read("queues/rollout/messages")).Items[0]
 	r.change(fmt.Sprint("DELETE queues/rollout/partitions/0/messages/", first.Offset), "")
 	r.expect("queues/rollout", `"depth":1`)
 }
@@ -412,7 +422,7 @@ func (r *adminRig) checkMessages() {
 
 func (r *adminRig) checkTraces() {
 	own := fmt.Sprint("traces?node=n", r.other+1)
-	trace := decodeAs[admin.Trace](r, r.change("POST traces", `{"client": "traced"}`))
+	trace := decodeAs[adminapi.Trace](r, r.change("POST traces", `{"client": "traced"}`))
 	r.expect(own, "traced")
 	r.change(fmt.Sprint("DELETE traces/", trace.ID), "")
 	r.expect(own, `"items":[]`)
@@ -493,8 +503,8 @@ func (r *adminRig) checkAlarms() {
 		r.change("POST queues/tiny/messages", `{"payload": "x"}`)
 	}
 	eventually(r.t, func(context.Context) error {
-		all := decodeAs[admin.Overview](r, r.read("overview")).Alarms
-		if !slices.ContainsFunc(all, func(a admin.Alarm) bool { return a.Code == "messages_lost" && len(a.Nodes) == 3 }) {
+		all := decodeAs[adminapi.Overview](r, r.read("overview")).Alarms
+		if !slices.ContainsFunc(all, func(a adminapi.Alarm) bool { return a.Code == "messages_lost" && len(a.Nodes) == 3 }) {
 			return fmt.Errorf("not every node raises the alarm: %v", all)
 		}
 		return nil
@@ -516,8 +526,8 @@ func (r *adminRig) checkConnectors() {
 func (r *adminRig) checkPlacement() {
 	leads := func() int {
 		r.c.moved(r.other)
-		all := decodeAs[admin.Cluster](r, r.read("cluster")).Nodes
-		return all[slices.IndexFunc(all, func(n admin.ClusterNode) bool { return n.Number == 3 })].Leads
+		all := decodeAs[adminapi.Cluster](r, r.read("cluster")).Nodes
+		return all[slices.IndexFunc(all, func(n adminapi.ClusterNode) bool { return n.Number == 3 })].Leads
 	}
 	r.change("PUT cluster/nodes/3/drain", "")
 	r.expect("cluster", `"drained":true`)
@@ -537,7 +547,7 @@ func (r *adminRig) checkPlacement() {
 
 func (r *adminRig) expectNodes(want int) {
 	r.t.Helper()
-	if got := decodeAs[admin.Cluster](r, r.read("cluster")).Nodes; len(got) != want {
+	if got := decodeAs[adminapi.Cluster](r, r.read("cluster")).Nodes; len(got) != want {
 		r.t.Errorf("got the nodes %+v, want %d", got, want)
 	}
 }
@@ -548,7 +558,7 @@ func (r *adminRig) checkStandbyRemoval() {
 	r.await("cluster", `"name":"far"`)
 	standby.Kill()
 	r.change("DELETE cluster/standbys/far", "")
-	if got := decodeAs[admin.Cluster](r, r.read("cluster")).Standbys; len(got) > 0 {
+	if got := decodeAs[adminapi.Cluster](r, r.read("cluster")).Standbys; len(got) > 0 {
 		r.t.Errorf("the other node still has the standbys %+v", got)
 	}
 }

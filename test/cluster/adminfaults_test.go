@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/test/tier"
 	"github.com/millrace-mq/millrace/test/wire"
 )
@@ -43,7 +43,7 @@ func TestNodeAppliesMissedAdminChanges(t *testing.T) {
 
 func (r *adminRig) checkMissedChanges(fail, restore func()) {
 	r.change("PUT users/anna", `{"password": "a", "groups": ["millrace-viewer"]}`)
-	login := decodeAs[admin.LoggedIn](r, r.change("POST login", `{"user": "anna", "password": "a"}`))
+	login := decodeAs[adminapi.LoggedIn](r, r.change("POST login", `{"user": "anna", "password": "a"}`))
 	r.expectToken(login.Token, http.StatusOK)
 	r.expectLogin("external", "secret", true)
 	retain := func(topic string) {
@@ -156,7 +156,7 @@ func TestListsCoverMovingShards(t *testing.T) {
 		r.change("POST cluster/transfer", fmt.Sprintf(`{"from": %d}`, 1+round%3))
 		path := []string{"sessions", "subscriptions"}[round%2]
 		for range 8 {
-			page := decodeAs[admin.Page[any]](r, r.read(path))
+			page := decodeAs[adminapi.Page[any]](r, r.read(path))
 			if len(page.Items) < sessions && len(page.Missing) == 0 {
 				t.Errorf("the list of %s has %d of %d items, and is not marked as incomplete", path, len(page.Items), sessions)
 			}

@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/test/tier"
 )
 
@@ -35,7 +35,7 @@ func (no *nodes) led(names ...string) {
 	began := time.Now()
 	ctx := within(no.t)
 	for i := 0; ; i++ {
-		var s admin.Cluster
+		var s adminapi.Cluster
 		err := get(ctx, "http://"+no.admin[i%len(no.admin)]+"/api/v1/cluster", &s)
 		leads, all := map[string]int{}, 0
 		for _, n := range s.Nodes {

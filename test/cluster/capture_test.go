@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
 )
@@ -96,7 +96,7 @@ func (no *nodes) checkQueueChanges(t *testing.T) {
 					t.Errorf("round %d, node %d: %v", round, node+1, err)
 				}
 			})
-			var q admin.Queue
+			var q adminapi.Queue
 			if err := get(ctx, "http://"+no.admin[by]+queue, &q); err != nil || int(q.Messages) != want {
 				t.Errorf("round %d: after %s, the queue has %d messages, error %v; want %d", round, topic, q.Messages, err, want)
 			}

@@ -20,7 +20,7 @@ import (
 	"github.com/millrace-mq/millrace"
 	"github.com/millrace-mq/millrace/internal/access/users"
 	"github.com/millrace-mq/millrace/internal/config"
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/test/process"
 	"github.com/millrace-mq/millrace/test/testcert"
 	"github.com/millrace-mq/millrace/test/wire"
@@ -150,7 +150,7 @@ func TestEverySettingReachesASecondNode(t *testing.T) {
 	// apply replaces the settings with the base and at most one other, and returns the values on
 	// n2.
 	apply := func(more map[string]string) (values map[string]string, err error) {
-		change := admin.ConfigChange{Settings: map[string]any{}, Set: maps.Clone(base), Confirm: true}
+		change := adminapi.ConfigChange{Settings: map[string]any{}, Set: maps.Clone(base), Confirm: true}
 		maps.Copy(change.Set, more)
 		tried = slices.AppendSeq(tried, maps.Keys(more))
 		change.RunWithout = slices.DeleteFunc(slices.Clone(tried), func(key string) bool { return change.Set[key] != "" })
@@ -166,7 +166,7 @@ func TestEverySettingReachesASecondNode(t *testing.T) {
 		if err != nil || status != http.StatusOK || bytes.Contains(answer, []byte(`"error"`)) || bytes.Contains(answer, []byte("restart_required")) {
 			return nil, fmt.Errorf("%s: %w", answer, err)
 		}
-		var settings admin.Settings
+		var settings adminapi.Settings
 		values, err = map[string]string{}, get(within(t), "http://"+no.admin[1]+"/api/v1/config", &settings)
 		for _, s := range settings.Items {
 			values[s.Key] = s.Values["n2"]

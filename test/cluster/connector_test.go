@@ -14,7 +14,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/test/process"
@@ -198,7 +198,7 @@ func inOrder(t *testing.T, ctx context.Context, c *client.Client, next, total in
 func (no *nodes) sender(ask int) int {
 	no.t.Helper()
 	for ctx := within(no.t); ; time.Sleep(10 * time.Millisecond) {
-		var page admin.Page[admin.ConnectorState]
+		var page adminapi.Page[adminapi.ConnectorState]
 		err := get(ctx, "http://"+no.admin[ask]+"/api/v1/connectors", &page)
 		if err == nil && len(page.Items) == 1 && len(page.Items[0].Nodes) == 1 && (page.Items[0].State == "sending" || page.Items[0].State == "receiving") {
 			i, _ := strconv.Atoi(page.Items[0].Nodes[0][len("n"):])
@@ -254,7 +254,7 @@ func TestFormerLeaderSkipsSettledMessages(t *testing.T) {
 		})
 		return before
 	}
-	var partitions admin.Page[admin.Partition]
+	var partitions adminapi.Page[adminapi.Partition]
 	known := func() bool {
 		return get(ctx, "http://"+c.admin[0]+"/api/v1/queues/connector.far/partitions", &partitions) == nil && len(partitions.Items) > 0 && partitions.Items[0].Leader > 0
 	}

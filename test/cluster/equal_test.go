@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/cluster/replicas"
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 )
 
 // equal waits until all replicas of every log have caught up, and fails the test unless they are
@@ -18,7 +18,7 @@ func (no *nodes) equal(queue string) (entries uint64) {
 	ctx := within(no.t)
 	var places []string // the position that the comparison reached in each log
 	for after := ""; ; {
-		var page admin.Page[replicas.ReplicaComparison]
+		var page adminapi.Page[replicas.ReplicaComparison]
 		err := get(ctx, "http://"+no.admin[0]+"/api/v1/cluster/check"+after, &page)
 		if err != nil {
 			no.t.Fatal(err)
@@ -51,7 +51,7 @@ func (no *nodes) equal(queue string) (entries uint64) {
 		}
 		after = "?after=" + url.QueryEscape(page.Next)
 	}
-	var page admin.Page[replicas.ReplicaComparison]
+	var page adminapi.Page[replicas.ReplicaComparison]
 	if err := get(ctx, "http://"+no.admin[1]+"/api/v1/cluster/check?since="+strings.Join(places, ","), &page); err != nil {
 		no.t.Fatal(err)
 	}

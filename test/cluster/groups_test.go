@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/test/tier"
 )
 
@@ -32,10 +32,10 @@ func TestGroupsExpire(t *testing.T) {
 		}
 	}
 	for {
-		var page admin.Page[admin.Group]
+		var page adminapi.Page[adminapi.Group]
 		err := get(ctx, "http://"+c.admin[0]+"/api/v1/queues/orders/groups", &page)
 		has := func(name string) bool {
-			return slices.ContainsFunc(page.Items, func(g admin.Group) bool { return g.Name == name })
+			return slices.ContainsFunc(page.Items, func(g adminapi.Group) bool { return g.Name == name })
 		}
 		if err == nil && len(page.Items) > 0 && !has("ghost") {
 			if !has("there") {

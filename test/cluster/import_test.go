@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/access/users"
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/test/process"
 	"github.com/millrace-mq/millrace/test/tier"
@@ -435,7 +435,7 @@ func TestImportSurvivesNodeFailure(t *testing.T) {
 		ended <- fmt.Sprint(status, " ", string(answer), err)
 	}()
 	for len(ended) == 0 { // until the first session is stored
-		var page admin.Page[any]
+		var page adminapi.Page[any]
 		if get(within(t), "http://"+c.admin[0]+"/api/v1/sessions", &page) == nil && len(page.Items) > 0 {
 			break
 		}

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
@@ -37,11 +37,11 @@ func TestLastSeenSurvivesFailures(t *testing.T) {
 		_ = connect(2, fmt.Sprint("seen-leaves-", i)).Close()
 	}
 	// await waits until all clients pass a check against their previous state.
-	var previous []admin.Client
-	await := func(isRight func(now, before *admin.Client) bool) {
+	var previous []adminapi.Client
+	await := func(isRight func(now, before *adminapi.Client) bool) {
 		t.Helper()
 		eventually(t, func(ctx context.Context) error {
-			var page admin.Page[admin.Client]
+			var page adminapi.Page[adminapi.Client]
 			if err := get(ctx, "http://"+c.admin[0]+"/api/v1/clients?id=seen-", &page); err != nil || len(page.Items) != 3*each {
 				return fmt.Errorf("%d clients: %v", len(page.Items), err)
 			}
@@ -66,15 +66,15 @@ func TestLastSeenSurvivesFailures(t *testing.T) {
 			}
 		}
 	}
-	unchanged := func(now, before *admin.Client) bool {
+	unchanged := func(now, before *adminapi.Client) bool {
 		return !now.Connected && now.Reason == before.Reason && now.Address == before.Address && isClose(now.Since, before.Since)
 	}
-	await(func(now, _ *admin.Client) bool {
+	await(func(now, _ *adminapi.Client) bool {
 		return now.Address != "" && now.Connected != strings.HasPrefix(now.ID, "seen-leaves")
 	})
 	commit()
 	c.kill(2)
-	await(func(now, before *admin.Client) bool {
+	await(func(now, before *adminapi.Client) bool {
 		if !before.Connected {
 			return unchanged(now, before)
 		}
@@ -86,7 +86,7 @@ func TestLastSeenSurvivesFailures(t *testing.T) {
 	commit()
 	c.kill(0, 1)
 	c.up(0, 1, 2)
-	await(func(now, before *admin.Client) bool {
+	await(func(now, before *adminapi.Client) bool {
 		return unchanged(now, before) || before.Connected && now.Reason == "node down" && now.Address == before.Address
 	})
 }

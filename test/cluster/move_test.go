@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/test/tier"
 )
 
@@ -57,7 +57,7 @@ func TestSessionsMoveUnderLoad(t *testing.T) {
 func (no *nodes) drain(i int, method string) {
 	no.t.Helper()
 	ctx := within(no.t)
-	var s admin.Cluster
+	var s adminapi.Cluster
 	if err := get(ctx, "http://"+no.admin[i]+"/api/v1/cluster", &s); err != nil {
 		no.t.Fatal(err)
 	}

@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/cluster/replicas"
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/test/process"
 	"github.com/millrace-mq/millrace/test/wire"
@@ -190,10 +190,10 @@ func (no *nodes) settle(queue string, copies int) {
 	}()
 	ctx := within(no.t)
 	for i := 0; ; i++ {
-		var page admin.Page[admin.Partition]
+		var page adminapi.Page[adminapi.Partition]
 		err := get(ctx, "http://"+no.admin[i%len(no.admin)]+"/api/v1/queues/"+queue+"/partitions", &page)
-		misplaced := slices.IndexFunc(page.Items, func(p admin.Partition) bool {
-			return len(p.Replicas) != copies || slices.ContainsFunc(p.Replicas, func(r admin.Replica) bool { return !r.InSync })
+		misplaced := slices.IndexFunc(page.Items, func(p adminapi.Partition) bool {
+			return len(p.Replicas) != copies || slices.ContainsFunc(p.Replicas, func(r adminapi.Replica) bool { return !r.InSync })
 		})
 		if err == nil && len(page.Items) > 0 && misplaced < 0 {
 			return

@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/cli/chaos"
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/test/process"
@@ -95,7 +95,7 @@ func (no *nodes) checkClientList(t *testing.T) {
 		no.client(t, ctx, i%3, want[i])
 	}
 	for query := "limit=7"; query != "" && len(got) <= len(want); {
-		var page admin.Page[admin.Client]
+		var page adminapi.Page[adminapi.Client]
 		if err := get(ctx, "http://"+no.admin[len(got)%3]+"/api/v1/clients?"+query, &page); err != nil {
 			t.Fatal(err)
 		}
@@ -109,7 +109,7 @@ func (no *nodes) checkClientList(t *testing.T) {
 	if !slices.Equal(got, want) {
 		t.Errorf("the pages list %v, want %v", got, want)
 	}
-	var o admin.Overview
+	var o adminapi.Overview
 	if err := get(ctx, "http://"+no.admin[0]+"/api/v1/overview", &o); err != nil || o.Clients != 30 || len(o.Nodes) != 3 || o.Nodes[1].Clients != 10 {
 		t.Errorf("the overview has %d clients on the nodes %+v, error %v; want 10 on each of 3", o.Clients, o.Nodes, err)
 	}
@@ -148,7 +148,7 @@ func (no *nodes) checkFlappingBan(t *testing.T) {
 func (no *nodes) checkAPIKeys(t *testing.T) {
 	ctx := within(t)
 	out, _ := no.command(ctx, 0, "key", "create", "monitor", "-o", "json")
-	var key admin.APIKey
+	var key adminapi.APIKey
 	if err := json.Unmarshal([]byte(out), &key); err != nil {
 		t.Fatal(out)
 	}
@@ -198,7 +198,7 @@ func (no *nodes) checkEvents(t *testing.T) {
 func (no *nodes) checkTrace(t *testing.T) {
 	ctx := within(t)
 	_, body, err := request(ctx, "POST", "http://"+no.admin[0]+"/api/v1/traces", `{"client": "traced"}`)
-	var trace admin.Trace
+	var trace adminapi.Trace
 	if err != nil || json.Unmarshal(body, &trace) != nil {
 		t.Fatalf("%s: %v", body, err)
 	}
@@ -277,7 +277,7 @@ func (o *onlineTracker) online(prefix string) (ids []string) {
 // compare returns an error unless the online clients that start with prefix are those in the client
 // list of the admin API at the given address. The list must not be empty.
 func (o *onlineTracker) compare(ctx context.Context, address, prefix string) error {
-	var page admin.Page[admin.Client]
+	var page adminapi.Page[adminapi.Client]
 	err := get(ctx, "http://"+address+"/api/v1/clients?connected=true&limit=1000", &page)
 	var listed []string
 	for _, item := range page.Items {

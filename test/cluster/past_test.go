@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
@@ -18,13 +18,13 @@ func (no *nodes) awaitHistory(ctx context.Context, node int, want string) {
 	no.t.Helper()
 	var last string // the most recent result that the deadline did not cut short
 	for {
-		var page admin.Page[admin.PastMessage]
+		var page adminapi.Page[adminapi.PastMessage]
 		err := get(ctx, "http://"+no.admin[node]+"/api/v1/history/messages?filter=past/%23", &page)
 		var got []string
 		for _, m := range page.Items {
 			got = append(got, *m.Payload)
 		}
-		var tree admin.TopicTree
+		var tree adminapi.TopicTree
 		if err == nil && strings.Join(got, " ") == want {
 			err = get(ctx, "http://"+no.admin[node]+"/api/v1/history/topics?under=past/", &tree)
 		}

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/test/tier"
 )
 
@@ -16,7 +16,7 @@ import (
 func (no *nodes) awaitTolerance(nodes, zones int, available bool) {
 	no.t.Helper()
 	for ctx := within(no.t); ; time.Sleep(50 * time.Millisecond) {
-		var s admin.Cluster
+		var s adminapi.Cluster
 		err := get(ctx, "http://"+no.admin[0]+"/api/v1/cluster?fault_tolerance=true", &s)
 		if got := s.Tolerance; got != nil && got.Nodes == nodes && got.Zones == zones && available == (s.WithoutQuorum == 0) {
 			return

@@ -9,7 +9,7 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/test/tier"
@@ -168,7 +168,7 @@ func (no *nodes) clientsOfAll(t *testing.T) {
 		} {
 			var got []string
 			for after := ""; ; {
-				var page admin.Page[map[string]any]
+				var page adminapi.Page[map[string]any]
 				if err := get(ctx, "http://"+at+"/api/v1/"+list+"&limit=2"+after, &page); err != nil || len(page.Missing) > 0 {
 					t.Fatalf("%s at node %d: %v, without %v", list, i+1, err, page.Missing)
 				}

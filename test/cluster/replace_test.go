@@ -6,7 +6,7 @@ import (
 	"net/http"
 	"testing"
 
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/test/process"
 	"github.com/millrace-mq/millrace/test/tier"
 )
@@ -42,7 +42,7 @@ func (no *nodes) remove(by int, name string) {
 	no.t.Helper()
 	ctx := within(no.t)
 	url := "http://" + no.admin[by] + "/api/v1/cluster"
-	var s admin.Cluster
+	var s adminapi.Cluster
 	if err := get(ctx, url, &s); err != nil {
 		no.t.Fatal(err)
 	}

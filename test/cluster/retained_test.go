@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
@@ -43,7 +43,7 @@ func TestNewestRetainedMessageOutlivesAllNodes(t *testing.T) {
 	for i := range c.list {
 		c.retains(i, "s/#", want)
 	}
-	var check admin.RetainedCheck
+	var check adminapi.RetainedCheck
 	if err := get(within(t), "http://"+c.admin[1]+"/api/v1/cluster/check/retained", &check); err != nil || check.DifferingBuckets+len(check.Problems) > 0 {
 		t.Errorf("%+v, %v", check, err)
 	}
@@ -54,11 +54,11 @@ func (no *nodes) retains(node int, filter, want string) {
 	no.t.Helper()
 	for ctx := within(no.t); ; time.Sleep(20 * time.Millisecond) {
 		got := map[string]string{}
-		var page admin.Page[admin.RetainedTopic]
+		var page adminapi.Page[adminapi.RetainedTopic]
 		api := "http://" + no.admin[node] + "/api/v1/retained/message"
 		err := get(ctx, api+"s?filter="+url.QueryEscape(filter), &page)
 		for _, r := range page.Items {
-			var m admin.RetainedMessage
+			var m adminapi.RetainedMessage
 			if get(ctx, api+"?topic="+url.QueryEscape(r.Topic), &m) == nil && m.Payload != nil {
 				got[r.Topic] = *m.Payload
 			}

@@ -24,7 +24,7 @@ import (
 	"github.com/xdg-go/scram"
 
 	"github.com/millrace-mq/millrace/internal/access/users"
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 	"github.com/millrace-mq/millrace/mqtt"
@@ -218,7 +218,7 @@ func (r *accessRig) findShards() map[string]int {
 		id := fmt.Sprint("probe", i)
 		c := wire.Dial(r.t, wire.TCP, r.addr(0), wire.V5, id)
 		c.Join(wire.Connect{Version: wire.V5, ClientID: id, Props: []wire.Prop{wire.Num(wire.SessionExpiry, 600)}})
-		var page admin.Page[admin.Client]
+		var page adminapi.Page[adminapi.Client]
 		r.must(get(within(r.t), "http://"+r.admin[0]+"/api/v1/clients?id="+id, &page))
 		shards[places[page.Items[0].Node]] = sessionstore.ShardOf(id)
 		c.Leave(wire.Num(wire.SessionExpiry, 0))
@@ -227,7 +227,7 @@ func (r *accessRig) findShards() map[string]int {
 }
 
 func (r *accessRig) numberOf(name string) uint64 {
-	var s admin.Cluster
+	var s adminapi.Cluster
 	r.must(get(within(r.t), "http://"+r.admin[0]+"/api/v1/cluster", &s))
 	for _, n := range s.Nodes {
 		if n.Name == name {

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/test/tier"
 )
 
@@ -25,7 +25,7 @@ func TestTimeSeriesOutliveANode(t *testing.T) {
 		t.Helper()
 		for path, name := range map[string]string{"history": "clients", "history?node=n3": "clients", "queues/jobs/history": "depth"} {
 			eventually(t, func(ctx context.Context) error {
-				var h admin.History
+				var h adminapi.History
 				if err := get(ctx, "http://"+c.admin[0]+"/api/v1/"+path, &h); err != nil || !slices.Contains(h.Series[name], 1) {
 					return fmt.Errorf("%s: %s is %v: %v", path, name, h.Series[name], err)
 				}

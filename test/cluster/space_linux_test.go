@@ -19,7 +19,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/test/need"
@@ -321,7 +321,7 @@ func (f *filling) awaitSpace() {
 	}
 	resumed := time.Since(began)
 	for {
-		var usage admin.DiskUsage
+		var usage adminapi.DiskUsage
 		err := get(within(f.t), "http://"+f.admin[0]+"/api/v1/disk", &usage)
 		used := int64(0)
 		for _, n := range usage.Nodes {

@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/test/database"
 	"github.com/millrace-mq/millrace/test/process"
@@ -30,7 +30,7 @@ func (no *nodes) addStandby(t *testing.T, name string) (standby *process.Node, a
 // awaitStandby waits until the first standby has everything from before a time.
 func (no *nodes) awaitStandby(t *testing.T, since time.Time) {
 	eventually(t, func(ctx context.Context) error {
-		var s admin.Cluster
+		var s adminapi.Cluster
 		asked := time.Now()
 		if err := get(ctx, "http://"+no.admin[0]+"/api/v1/cluster", &s); err != nil {
 			return err

@@ -10,7 +10,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/test/wire"
 )
@@ -57,7 +57,7 @@ func TestDeletedTenantLeavesNothing(t *testing.T) {
 }
 
 func (no *nodes) indexOfNode(t *testing.T, number uint64) int {
-	var cluster admin.Cluster
+	var cluster adminapi.Cluster
 	if err := get(within(t), "http://"+no.admin[0]+"/api/v1/cluster", &cluster); err != nil {
 		t.Fatal(err)
 	}
@@ -71,7 +71,7 @@ func (no *nodes) indexOfNode(t *testing.T, number uint64) int {
 }
 
 func (no *nodes) createTenantKey(t *testing.T, name string) string {
-	var key admin.APIKey
+	var key adminapi.APIKey
 	_, body, err := request(within(t), http.MethodPost, "http://"+no.admin[0]+"/api/v1/keys/"+name, `{"role": "admin", "tenant": "`+name+`"}`)
 	if err != nil || json.Unmarshal(body, &key) != nil || key.Token == "" {
 		t.Fatalf("%s: %v", body, err)

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/access/users"
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/test/tier"
 	"github.com/millrace-mq/millrace/test/wire"
@@ -47,7 +47,7 @@ func (no *nodes) joinDevice(t *testing.T, node int, user, id string) *wire.Conn 
 	return c
 }
 
-func (no *nodes) tenant(t *testing.T, node int, name string) (d admin.TenantDetail) {
+func (no *nodes) tenant(t *testing.T, node int, name string) (d adminapi.TenantDetail) {
 	t.Helper()
 	if err := get(within(t), "http://"+no.admin[node]+"/api/v1/tenants/"+name, &d); err != nil {
 		t.Fatal(err)

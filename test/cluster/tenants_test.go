@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/access/users"
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/test/tier"
 	"github.com/millrace-mq/millrace/test/wire"
@@ -53,7 +53,7 @@ func (no *nodes) awaitUsers(query string, want int) {
 	no.t.Helper()
 	for _, i := range no.all() {
 		for ctx := within(no.t); ; time.Sleep(5 * time.Millisecond) {
-			var page admin.Page[admin.Account]
+			var page adminapi.Page[adminapi.Account]
 			if err := get(ctx, "http://"+no.admin[i]+"/api/v1/users?"+query, &page); err != nil {
 				no.t.Fatal(err)
 			} else if len(page.Items) == want {

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/test/tier"
@@ -57,10 +57,10 @@ func TestTimelineShowsTheEffectOfAnOutage(t *testing.T) {
 		}
 	}
 	connect(7)
-	var before admin.History
+	var before adminapi.History
 	awaitPoints := func(count int) { // a node asks its peers for their counts after each point
 		eventually(t, func(ctx context.Context) error {
-			var now admin.History
+			var now adminapi.History
 			err := get(ctx, "http://"+no.admin[0]+"/api/v1/history?last=10m&node=n1", &now)
 			if before.Series == nil {
 				before = now

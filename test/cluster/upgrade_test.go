@@ -16,7 +16,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/cli/chaos"
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/internal/store/feature"
 	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
@@ -218,7 +218,7 @@ func checkQueues(ctx context.Context, t *testing.T, c *chaos.Cluster, names []st
 
 func readFeatureLevel(ctx context.Context, t *testing.T, address string) feature.Level {
 	t.Helper()
-	var status admin.Cluster
+	var status adminapi.Cluster
 	if err := get(ctx, "http://"+address+"/api/v1/cluster", &status); err != nil {
 		t.Fatal(err)
 	}

@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/test/tier"
 	"github.com/millrace-mq/millrace/test/wire"
@@ -242,7 +242,7 @@ func TestDrainKeepsKeysInOrder(t *testing.T) {
 		id := fmt.Sprint("slow", attempt)
 		member = wire.Dial(t, wire.TCP, no.addr(0), wire.V5, id)
 		member.Join(wire.Connect{ClientID: id, Props: []wire.Prop{wire.Num(wire.ReceiveMaximum, total), wire.Num(wire.SessionExpiry, 3600)}})
-		var client admin.Client
+		var client adminapi.Client
 		if err := get(ctx, "http://"+no.admin[0]+"/api/v1/clients/"+id, &client); err != nil || client.Node != "n1" {
 			return fmt.Errorf("the session is on %q: %v", client.Node, err)
 		}
@@ -257,7 +257,7 @@ func TestDrainKeepsKeysInOrder(t *testing.T) {
 		publisher.Publish(wire.Publish{Topic: fmt.Sprint("jobs/", i%groups), QoS: 1})
 		held = append(held, member.Expect(wire.PUBLISH))
 	}
-	var cluster admin.Cluster
+	var cluster adminapi.Cluster
 	if err := get(within(t), "http://"+no.admin[0]+"/api/v1/cluster", &cluster); err != nil {
 		t.Fatal(err)
 	}

@@ -15,7 +15,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/test/process"
 	"github.com/millrace-mq/millrace/test/tier"
 	"github.com/millrace-mq/millrace/test/wire"
@@ -81,7 +81,7 @@ func (s *site) callAPI(method, action string) (int, []byte) {
 	return response.StatusCode, body
 }
 
-func (s *site) state() (d admin.ConnectorDetail) {
+func (s *site) state() (d adminapi.ConnectorDetail) {
 	s.t.Helper()
 	if _, body := s.callAPI("GET", ""); json.Unmarshal(body, &d) != nil {
 		s.t.Fatalf("invalid connector state %s", body)

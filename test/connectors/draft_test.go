@@ -8,13 +8,13 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kfake"
 
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 )
 
 // tryDraft tests the named connector with the given KEY=VALUE settings.
-func (s *site) tryDraft(name string, settings ...string) (result admin.DraftResult) {
+func (s *site) tryDraft(name string, settings ...string) (result adminapi.DraftResult) {
 	s.t.Helper()
-	draft := admin.ConnectorDraft{Set: map[string]string{}}
+	draft := adminapi.ConnectorDraft{Set: map[string]string{}}
 	for _, setting := range settings {
 		key, value, _ := strings.Cut(setting, "=")
 		draft.Set["connectors."+name+"."+key] = value
@@ -33,7 +33,7 @@ func TestConformanceDraft(t *testing.T) {
 		s.publishNumbers(2, 1)
 		s.expectDelivery(e, 0)
 		settings := append([]string{"out=#", "timeout=2s"}, e.settings...)
-		for _, result := range []admin.DraftResult{s.tryDraft("far"), s.tryDraft("new", settings...)} {
+		for _, result := range []adminapi.DraftResult{s.tryDraft("far"), s.tryDraft("new", settings...)} {
 			if !result.Succeeded {
 				t.Errorf("the test failed: %s", result.Text)
 			}

@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/test/database"
 	"github.com/millrace-mq/millrace/test/wire"
 )
@@ -101,7 +101,7 @@ func TestInflux(t *testing.T) {
 		waitUntil(t, "the burst is written", func() bool { return s.state().Sent == 15 })
 		s.restart(settings...)
 		s.waitForState("sending")
-		s.post("queues/burst/groups/connector.far/seek", admin.Seek{To: "earliest"})
+		s.post("queues/burst/groups/connector.far/seek", adminapi.Seek{To: "earliest"})
 		waitUntil(t, "the burst is written again", func() bool { return s.state().Sent >= 15 })
 		expectText(t, db.Query("SELECT count(n) FROM burst"), "0|30")
 	})

@@ -17,7 +17,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/test/database"
 	"github.com/millrace-mq/millrace/test/testcert"
 	"github.com/millrace-mq/millrace/test/wire"
@@ -371,7 +371,7 @@ func (t postgresTest) checkDelayAndSeek() {
 	s.publisher.Publish(wire.Publish{Topic: "$queue/jobs/a", Payload: "delayed", QoS: 1, Props: []wire.Prop{wire.User("delay", "500ms")}})
 	s.publish("$queue/jobs/b", "prompt")
 	awaitRows("delayed prompt")
-	s.post("queues/jobs/groups/connector.far/seek", admin.Seek{To: "earliest"})
+	s.post("queues/jobs/groups/connector.far/seek", adminapi.Seek{To: "earliest"})
 	awaitRows("delayed delayed prompt prompt")
 }
 
@@ -389,7 +389,7 @@ func (t postgresTest) checkDelayKeepsNothing() {
 	}
 	waitUntil(t.T, "the written messages have left the disk", func() bool {
 		s.publish("$queue/jobs/b", "each transaction releases older messages")
-		var queue admin.Queue
+		var queue adminapi.Queue
 		response, err := http.Get(fmt.Sprintf("http://%s/api/v1/queues/jobs", s.node.AdminAddr()))
 		if err != nil {
 			t.Fatal(err)
@@ -455,9 +455,9 @@ func (s *site) hasAlarm(code, text string) bool {
 		s.t.Fatal(err)
 	}
 	defer response.Body.Close()
-	var overview struct{ Alarms []admin.Alarm }
+	var overview struct{ Alarms []adminapi.Alarm }
 	return json.NewDecoder(response.Body).Decode(&overview) == nil &&
-		slices.ContainsFunc(overview.Alarms, func(a admin.Alarm) bool { return a.Code == code && strings.Contains(a.Text, text) })
+		slices.ContainsFunc(overview.Alarms, func(a adminapi.Alarm) bool { return a.Code == code && strings.Contains(a.Text, text) })
 }
 
 // After a restore, the lost rows are written again, but not the dead letters. Without keep_written,
@@ -570,7 +570,7 @@ func (t postgresTest) checkSuggestedTable() {
 	for i, payload := range []string{`{"t":21}`, `{"t":21.5,"open":true}`, `{}`, `{"t":"unavailable"}`} {
 		s.publish(fmt.Sprint("z/", i), payload)
 	}
-	var preview admin.ConnectorPreview
+	var preview adminapi.ConnectorPreview
 	if err := json.Unmarshal(s.post("connectors/far/preview", struct{}{}), &preview); err != nil {
 		t.Fatal(err)
 	}

@@ -10,7 +10,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/internal/queues"
 	"github.com/millrace-mq/millrace/test/database"
 	"github.com/millrace-mq/millrace/test/need"
@@ -254,8 +254,8 @@ func TestSparkplugPreview(t *testing.T) {
 	s.born(nodeBirth, "heat")
 	s.data(nodeData, -2)
 	s.born(nodeBirth, "flow")
-	var preview admin.ConnectorPreview
-	if err := json.Unmarshal(s.post("connectors/far/preview", admin.PreviewRequest{Scheme: "local", Routes: "- " + namesRoute}), &preview); err != nil {
+	var preview adminapi.ConnectorPreview
+	if err := json.Unmarshal(s.post("connectors/far/preview", adminapi.PreviewRequest{Scheme: "local", Routes: "- " + namesRoute}), &preview); err != nil {
 		t.Fatal(err)
 	}
 	expectText(t, fmt.Sprint(preview.Routes[0].Rows, len(preview.Routes[0].Errors)), "[{"+nodeData+" [heat=-2] }] 1")

@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/test/testcert"
@@ -105,9 +105,9 @@ func TestTenantDeletionProgress(t *testing.T) {
 	p := open(t, start(t).url, "/tenants")
 	p.sees("No tenants")
 	evaluate[bool](p, `!!(window.realFetch = fetch)`)
-	detail, err := json.Marshal(admin.TenantDetail{
-		Tenant: admin.Tenant{Name: "acme", State: admin.TenantDeleting, Since: admin.Date(time.Now())},
-		Limits: []admin.TenantLimit{}, Deletion: &admin.TenantDeletion{Step: "queues", Error: "no quorum"},
+	detail, err := json.Marshal(adminapi.TenantDetail{
+		Tenant: adminapi.Tenant{Name: "acme", State: adminapi.TenantDeleting, Since: adminapi.Date(time.Now())},
+		Limits: []adminapi.TenantLimit{}, Deletion: &adminapi.TenantDeletion{Step: "queues", Error: "no quorum"},
 	})
 	if err != nil {
 		t.Fatal(err)

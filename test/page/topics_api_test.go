@@ -14,7 +14,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/test/wire"
@@ -46,8 +46,8 @@ func (s *server) publishAndWait(topic, payload string) string {
 func (s *server) waitForHistory(topic, payload string) string {
 	s.t.Helper()
 	for deadline := time.Now().Add(testTimeout); time.Now().Before(deadline); time.Sleep(time.Millisecond) {
-		list := read[admin.Page[admin.PastMessage]](s, "history/messages?order=newest&limit=1&filter="+url.QueryEscape(topic)).Items
-		if len(list) == 0 || read[admin.Overview](s, "overview").Now <= list[0].Time {
+		list := read[adminapi.Page[adminapi.PastMessage]](s, "history/messages?order=newest&limit=1&filter="+url.QueryEscape(topic)).Items
+		if len(list) == 0 || read[adminapi.Overview](s, "overview").Now <= list[0].Time {
 			continue
 		}
 		if m := list[0]; string(m.PayloadBase64) == payload || m.Payload != nil && *m.Payload == payload {
@@ -86,10 +86,10 @@ func TestSparkplugAliasesAreResolved(t *testing.T) {
 	s.publishAndWait(birth, sparkplugBirth("Flow"))
 	s.publishAndWait(data, sparkplugData(-3))
 	var got []string
-	for _, m := range read[admin.Page[admin.PastMessage]](s, "history/messages?filter="+data).Items {
+	for _, m := range read[adminapi.Page[adminapi.PastMessage]](s, "history/messages?filter="+data).Items {
 		got = append(got, m.Sparkplug.String())
 	}
-	for _, b := range read[admin.TopicTree](s, "history/topics?at="+at).Items {
+	for _, b := range read[adminapi.TopicTree](s, "history/topics?at="+at).Items {
 		got = append(got, b.Message.Sparkplug.String())
 	}
 	if want := "alias 7=4294967295, Heat=-2, Flow=-3, Heat=-4, Heat=-2"; strings.Join(got, ", ") != want {
@@ -121,7 +121,7 @@ func TestSparkplugAliasesFollowTheOrderOfMessages(t *testing.T) {
 	s.waitForHistory(prefix+"NBIRTH/n", wire.SparkplugMetric("e", 1, 9))
 	s.publishAndWait("$tenants/other/spBv1.0/g/NDATA/n", wire.SparkplugMetric("", 1, 10))
 	var got []string
-	for _, m := range read[admin.Page[admin.PastMessage]](s, "history/messages?filter=$tenants/%23").Items {
+	for _, m := range read[adminapi.Page[adminapi.PastMessage]](s, "history/messages?filter=$tenants/%23").Items {
 		if strings.Contains(m.Topic, "DATA") {
 			got = append(got, m.Sparkplug.String())
 		}

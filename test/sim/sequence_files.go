@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/config"
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/test/sim/model"
 )
 
@@ -86,33 +86,33 @@ func (r *sequenceRun) takeFileStep(s Step) {
 // omitRules applies a node's file, which has no ACL rules, if the cluster has some. No confirmation
 // may be enough for that.
 func (r *sequenceRun) omitRules(node int) {
-	var export admin.ConfigExport
+	var export adminapi.ConfigExport
 	if _, body := r.request(node, http.MethodGet, "config/export", nil); json.Unmarshal(body, &export) != nil {
 		return
 	}
 	if settings, _, _ := parseExport(export.Text); settings[config.RulesKey] == "" {
 		return
 	}
-	if status, body := r.sendRequest(node, http.MethodPost, "config", admin.ConfigChange{Version: &export.Version, Own: true, Confirm: true}); status == http.StatusOK {
+	if status, body := r.sendRequest(node, http.MethodPost, "config", adminapi.ConfigChange{Version: &export.Version, Own: true, Confirm: true}); status == http.StatusOK {
 		r.reportViolation(model.RuleSettings, "", "a file that omits the ACL rules of version %d was applied: %s", export.Version, body)
 	}
 }
 
 // reapplyExport exports the settings from one node, and applies them through the next.
 func (r *sequenceRun) reapplyExport(node int) {
-	var export admin.ConfigExport
+	var export adminapi.ConfigExport
 	if _, body := r.request(node, http.MethodGet, "config/export", nil); json.Unmarshal(body, &export) != nil {
 		return
 	}
 	settings, contents, err := parseExport(export.Text)
-	change := admin.ConfigChange{Settings: map[string]any{}}
+	change := adminapi.ConfigChange{Settings: map[string]any{}}
 	for key, value := range settings {
 		change.Settings[key] = json.RawMessage(value)
 	}
 	if text, ok := contents[config.RulesKey]; ok {
 		change.Rules = &text
 	}
-	var result admin.ConfigResult
+	var result adminapi.ConfigResult
 	if outcome, body := r.request(node+1, http.MethodPost, "config", change); err != nil || outcome != model.Accepted || json.Unmarshal(body, &result) != nil || result.Version != export.Version {
 		r.reportViolation(model.RuleSettings, "", "applying the export of version %d returns %s, %v", export.Version, body, err)
 	}
@@ -135,13 +135,13 @@ func parseExport(text string) (config.Document, map[string]string, error) {
 func (r *sequenceRun) checkFiles(inEffect model.Settings) {
 	r.sleep(alarmTime)
 	for i, m := range r.nodes {
-		var overview struct{ Alarms []admin.Alarm }
+		var overview struct{ Alarms []adminapi.Alarm }
 		if _, body := r.request(i, http.MethodGet, "overview?node="+m.Name, nil); json.Unmarshal(body, &overview) != nil || !m.isUp() {
 			r.reportViolation(model.RuleSettings, "", "%s does not run: %s", m.Name, body)
 			return
 		}
 		has := func(code string) bool {
-			return slices.ContainsFunc(overview.Alarms, func(a admin.Alarm) bool { return a.Code == code })
+			return slices.ContainsFunc(overview.Alarms, func(a adminapi.Alarm) bool { return a.Code == code })
 		}
 		f := model.NodeFile{Settings: seededSettings, ReportsEdits: has("config_unapplied"), ReportsSecret: has("feature_unavailable")}
 		m.mu.Lock()

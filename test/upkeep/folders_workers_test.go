@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/internal/store/feature"
 	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
@@ -74,9 +74,9 @@ func checkWorkers(t *testing.T, visit visitFunc, life int) {
 // checkSettings checks that the changes of the cluster settings are in effect, and that no node
 // takes its outdated file for an edit.
 func checkSettings(t *testing.T, address string) {
-	var c admin.Settings
+	var c adminapi.Settings
 	getJSON(t, address, "config", &c)
-	if i := slices.IndexFunc(c.Items, func(s admin.Setting) bool { return s.Key == "quotas.workers.user.max_queues" }); i < 0 || c.Items[i].Values["n1"] != "21" {
+	if i := slices.IndexFunc(c.Items, func(s adminapi.Setting) bool { return s.Key == "quotas.workers.user.max_queues" }); i < 0 || c.Items[i].Values["n1"] != "21" {
 		t.Errorf("the quota is missing from %v", c.Items)
 	}
 	for _, n := range c.Status {
@@ -89,7 +89,7 @@ func checkSettings(t *testing.T, address string) {
 // checkLevel checks that a node that has just started a cluster of its own is at this version's
 // feature level.
 func checkLevel(t *testing.T, address string) {
-	var c admin.Cluster
+	var c adminapi.Cluster
 	if getJSON(t, address, "cluster", &c); feature.Level(c.FeatureLevel) != feature.Supported() {
 		t.Errorf("the node serves clients at feature level %d", c.FeatureLevel)
 	}

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/cli/chaos"
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 )
 
 // Parameters of the demo's cluster and workload.
@@ -101,8 +101,8 @@ func countWithLeader(places []PartitionReplicas) (n int) {
 }
 
 func (d *Demo) fetchReplicasFrom(ctx context.Context, address string) []PartitionReplicas {
-	var c admin.Cluster
-	var page admin.Page[admin.Partition]
+	var c adminapi.Cluster
+	var page adminapi.Page[adminapi.Partition]
 	if d.o.GetJSON(ctx, address, "/api/v1/cluster", &c) != nil || d.o.GetJSON(ctx, address, "/api/v1/queues/"+queue+"/partitions", &page) != nil {
 		return nil // the node may have just been killed
 	}

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/internal/platform/logging"
 	"github.com/millrace-mq/millrace/mqtt"
 )
@@ -17,23 +17,23 @@ import (
 // MessageJSON is a message in -o json output. Payload is set for text, and PayloadBase64 for binary
 // data.
 type MessageJSON struct {
-	Time          string            `json:"time"`
-	Topic         string            `json:"topic"`
-	QoS           byte              `json:"qos"`
-	Retain        bool              `json:"retain"`
-	Dup           bool              `json:"dup,omitempty"`
-	Payload       *string           `json:"payload,omitempty"`
-	PayloadBase64 []byte            `json:"payload_base64,omitempty"`
-	Properties    *admin.Properties `json:"properties,omitempty"`
+	Time          string               `json:"time"`
+	Topic         string               `json:"topic"`
+	QoS           byte                 `json:"qos"`
+	Retain        bool                 `json:"retain"`
+	Dup           bool                 `json:"dup,omitempty"`
+	Payload       *string              `json:"payload,omitempty"`
+	PayloadBase64 []byte               `json:"payload_base64,omitempty"`
+	Properties    *adminapi.Properties `json:"properties,omitempty"`
 }
 
 // NewMessageJSON converts a message received at time now to its JSON form.
 func NewMessageJSON(p *mqtt.Publish, now time.Time) MessageJSON {
 	r := MessageJSON{
 		Time: now.Format(time.RFC3339Nano), Topic: string(p.Topic), QoS: p.QoS, Retain: p.Retain, Dup: p.Dup,
-		Properties: admin.PropertiesOf(&p.Properties),
+		Properties: adminapi.PropertiesOf(&p.Properties),
 	}
-	r.Payload, r.PayloadBase64 = admin.PayloadOf(p.Payload)
+	r.Payload, r.PayloadBase64 = adminapi.PayloadOf(p.Payload)
 	return r
 }
 

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/cli/screen"
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/internal/platform/clock"
 	"github.com/millrace-mq/millrace/internal/platform/wake"
 )
@@ -308,7 +308,7 @@ func drawState(c *screen.Canvas, x *Sample) {
 	}
 }
 
-func formatPercentiles(p admin.Percentiles) string {
+func formatPercentiles(p adminapi.Percentiles) string {
 	if p.P99 == 0 {
 		return "-"
 	}
@@ -318,7 +318,7 @@ func formatPercentiles(p admin.Percentiles) string {
 // maxAlarms limits the number of alarms shown, to leave space for the tabs.
 const maxAlarms = 5
 
-func drawAlarms(c *screen.Canvas, all []admin.Alarm) {
+func drawAlarms(c *screen.Canvas, all []adminapi.Alarm) {
 	for _, a := range all[:min(len(all), maxAlarms)] {
 		style, text := screen.Warn, a.Text
 		if a.Severity == "critical" {

@@ -5,7 +5,7 @@ import (
 	"strings"
 
 	"github.com/millrace-mq/millrace/internal/cli/screen"
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 )
 
 var lists = []listTab{
@@ -31,7 +31,7 @@ var busyColumns = []screen.Column{
 	{Heading: "name"}, {Heading: "in/s", Width: 9, Right: true}, {Heading: "out/s", Width: 9, Right: true}, {Heading: "bytes in", Width: 9, Right: true}, {Heading: "bytes out", Width: 9, Right: true},
 }
 
-func busyRows(list []admin.Busy) (rows []row) {
+func busyRows(list []adminapi.Busy) (rows []row) {
 	for _, b := range list {
 		rows = append(rows, row{{text: b.Name}, number(b.MessagesIn), number(b.MessagesOut), size(b.BytesIn), size(b.BytesOut)})
 	}
@@ -40,8 +40,8 @@ func busyRows(list []admin.Busy) (rows []row) {
 
 // openClient fetches a client's session and returns the tables for its detail view.
 func openClient(ctx context.Context, node AdminClient, name string) ([]detailTable, error) {
-	var c admin.ClientDetail
-	if err := node.Get(ctx, admin.PathOf("/api/v1/clients", name), &c); err != nil {
+	var c adminapi.ClientDetail
+	if err := node.Get(ctx, adminapi.PathOf("/api/v1/clients", name), &c); err != nil {
 		return nil, err
 	}
 	first := detailTable{title: "offline", columns: []screen.Column{{Heading: "subscription"}, {Heading: "QoS", Width: 3, Right: true}}}
@@ -83,9 +83,9 @@ func nodeRows(x *Sample) (rows []row) {
 // openQueue fetches a queue's consumer groups and partitions and returns the tables for its detail
 // view.
 func openQueue(ctx context.Context, node AdminClient, name string) ([]detailTable, error) {
-	path := admin.PathOf("/api/v1/queues", name)
-	var groups admin.Page[admin.Group]
-	var partitions admin.Page[admin.Partition]
+	path := adminapi.PathOf("/api/v1/queues", name)
+	var groups adminapi.Page[adminapi.Group]
+	var partitions adminapi.Page[adminapi.Partition]
 	if err := node.Get(ctx, path+"/groups", &groups); err != nil {
 		return nil, err
 	}

@@ -11,7 +11,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 )
 
 // Sample is a snapshot of a node's state.
@@ -27,8 +27,8 @@ type Sample struct {
 	Subscriptions uint64 `json:"subscriptions"`
 	Retained      uint64 `json:"retained_messages"`
 
-	Rates   Rates         `json:"rates"`
-	Latency admin.Latency `json:"latency"` // over the last 10 seconds
+	Rates   Rates            `json:"rates"`
+	Latency adminapi.Latency `json:"latency"` // over the last 10 seconds
 	Memory  struct {
 		Used  uint64 `json:"used"`
 		Limit uint64 `json:"limit"` // 0 means no limit
@@ -42,15 +42,15 @@ type Sample struct {
 	Dropped map[string]uint64 `json:"dropped"`
 	Refused map[string]uint64 `json:"refused"`
 
-	Alarms []admin.Alarm       `json:"alarms"` // critical alarms first
-	Queues []QueueSample       `json:"queues"` // largest backlog first
-	Nodes  []admin.ClusterNode `json:"nodes,omitempty"`
+	Alarms []adminapi.Alarm       `json:"alarms"` // critical alarms first
+	Queues []QueueSample          `json:"queues"` // largest backlog first
+	Nodes  []adminapi.ClusterNode `json:"nodes,omitempty"`
 	TopTalkers
 
 	// In a cluster, the Load field lists the nodes that the sample covers, and the Missing field
 	// lists the nodes that did not respond.
-	Load    []admin.NodeSummary `json:"load,omitempty"`
-	Missing []string            `json:"missing,omitempty"`
+	Load    []adminapi.NodeSummary `json:"load,omitempty"`
+	Missing []string               `json:"missing,omitempty"`
 }
 
 // Rates holds per-second rates, averaged since the previous sample.
@@ -69,21 +69,21 @@ type Rates struct {
 // QueueSample is the state of a durable queue. Growth is the change of its backlog in messages per
 // second.
 type QueueSample struct {
-	admin.Queue
+	adminapi.Queue
 	Growth float64 `json:"growth"`
 }
 
 // TopTalkers lists the clients and topics with the most messages, busiest first.
 type TopTalkers struct {
-	Clients []admin.Busy `json:"busy_clients"`
-	Topics  []admin.Busy `json:"busy_topics"`
+	Clients []adminapi.Busy `json:"busy_clients"`
+	Topics  []adminapi.Busy `json:"busy_topics"`
 }
 
 // MeasureTopTalkers makes the node measure its busiest clients and topics. It blocks for the given
 // duration, clamped to between 1 and 10 seconds.
 func MeasureTopTalkers(ctx context.Context, node AdminClient, duration time.Duration) (b TopTalkers, err error) {
 	seconds := max(1, min(10, int(duration.Seconds())))
-	var clients, topics admin.Page[admin.Busy]
+	var clients, topics adminapi.Page[adminapi.Busy]
 	ended := make(chan error, 1)
 	go func() { // exits when Get returns; both requests share one measurement
 		ended <- node.Get(ctx, fmt.Sprintf("/api/v1/busiest?by=clients&seconds=%d", seconds), &clients)
@@ -105,14 +105,14 @@ type Sampler struct {
 	Node AdminClient
 
 	last     *metricTotals
-	overview *admin.Overview   // previous overview of a cluster
-	sampled  time.Time         // time of the previous sample
-	depths   map[string]uint64 // queue depths in the previous sample
+	overview *adminapi.Overview // previous overview of a cluster
+	sampled  time.Time          // time of the previous sample
+	depths   map[string]uint64  // queue depths in the previous sample
 }
 
 // Sample queries the node and returns a new sample. The rates of the first sample are zero.
 func (s *Sampler) Sample(ctx context.Context) (*Sample, error) {
-	var o admin.Overview
+	var o adminapi.Overview
 	if err := s.Node.Get(ctx, "/api/v1/overview", &o); err != nil {
 		return nil, err
 	}
@@ -126,7 +126,7 @@ func (s *Sampler) Sample(ctx context.Context) (*Sample, error) {
 	x.Alarms, x.Latency = o.Alarms, o.Latency
 	x.Missing = o.Missing
 	s.sampled = x.Time
-	var c admin.Cluster
+	var c adminapi.Cluster
 	if s.Node.Get(ctx, "/api/v1/cluster", &c) == nil { // fails on a standalone node
 		x.Nodes = c.Nodes
 	}
@@ -135,7 +135,7 @@ func (s *Sampler) Sample(ctx context.Context) (*Sample, error) {
 
 // measure returns a sample with the current counts and rates. It reads them from the metrics on a
 // standalone node, and from the overview in a cluster.
-func (s *Sampler) measure(ctx context.Context, o *admin.Overview) (*Sample, error) {
+func (s *Sampler) measure(ctx context.Context, o *adminapi.Overview) (*Sample, error) {
 	if len(o.Nodes) > 0 {
 		return s.measureCluster(o), nil
 	}
@@ -153,7 +153,7 @@ func (s *Sampler) measure(ctx context.Context, o *admin.Overview) (*Sample, erro
 	return x, nil
 }
 
-func (s *Sampler) measureCluster(o *admin.Overview) *Sample {
+func (s *Sampler) measureCluster(o *adminapi.Overview) *Sample {
 	x := &Sample{
 		Time: time.Now(), Node: o.Node, Version: o.Version, Connections: o.Connections, Connected: o.Clients, Sessions: o.Sessions,
 		Subscriptions: o.Subscriptions, Retained: o.RetainedMessages, Dropped: o.Dropped, Refused: o.Refused, Load: o.Nodes,
@@ -164,7 +164,7 @@ func (s *Sampler) measureCluster(o *admin.Overview) *Sample {
 	x.Disk.Full = o.Disk.Full
 	// Rates are computed from the difference between two samples' totals. That difference is
 	// meaningful only if both samples cover the same nodes and none of them has restarted.
-	sameProcess := func(a, b admin.NodeSummary) bool { return a.Name == b.Name && a.Started == b.Started }
+	sameProcess := func(a, b adminapi.NodeSummary) bool { return a.Name == b.Name && a.Started == b.Started }
 	if before := s.overview; before != nil && slices.EqualFunc(before.Nodes, o.Nodes, sameProcess) {
 		rate := func(name string) float64 {
 			return float64(o.Totals[name]-before.Totals[name]) / x.Time.Sub(s.sampled).Seconds()
@@ -229,7 +229,7 @@ func ratesOf(a, b *metricTotals) Rates {
 func (s *Sampler) queues(ctx context.Context, interval time.Duration) ([]QueueSample, error) {
 	all, depths := []QueueSample{}, map[string]uint64{}
 	for path := "/api/v1/queues?limit=1000"; ; {
-		var page admin.Page[admin.Queue]
+		var page adminapi.Page[adminapi.Queue]
 		if err := s.Node.Get(ctx, path, &page); err != nil {
 			return nil, err
 		}

@@ -10,6 +10,7 @@ import (
 	"iter"
 	"net/http"
 	"net/netip"
+	"reflect"
 	"slices"
 	"strings"
 	"time"
@@ -17,73 +18,16 @@ import (
 	"github.com/millrace-mq/millrace/internal/access"
 	"github.com/millrace-mq/millrace/internal/access/rules"
 	"github.com/millrace-mq/millrace/internal/access/users"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
+	"github.com/millrace-mq/millrace/internal/node/adminauth"
 	"github.com/millrace-mq/millrace/internal/node/configuration"
 )
-
-// Account is a user.
-type Account struct {
-	Name      string   `json:"name"`
-	Groups    []string `json:"groups"`
-	Superuser bool     `json:"superuser" doc:"Whether the user bypasses all ACL rules."`
-	Tenant    string   `json:"tenant,omitempty" doc:"Tenant of the user's clients, or * for all tenants. Omitted if the settings decide."`
-	Source    string   `json:"source" enum:"file,api" doc:"Where the user is defined. The API cannot change a user of the password file."`
-}
-
-// DescribeUser converts a user to its API form.
-func DescribeUser(u *users.User) Account {
-	source := "api"
-	if u.IsFromFile {
-		source = "file"
-	}
-	return Account{u.Name, append([]string{}, u.Groups...), u.Superuser, u.Tenant, source}
-}
 
 // UserFilter holds the query parameters that select users.
 type UserFilter struct {
 	Search string `query:"search" doc:"Only users whose name contains this text."`
 	Group  string `query:"group" doc:"Only members of this group."`
 	Tenant string `query:"tenant" doc:"Only users of this tenant."`
-}
-
-// Imported is the result of an import of users.
-type Imported struct {
-	Changed   int           `json:"changed" doc:"Number of users that were created, updated or removed."`
-	Passwords []Credentials `json:"passwords,omitempty" doc:"The generated passwords. They cannot be recovered later."`
-	AffectedConnections
-}
-
-// DescribeImport returns the result of a batch that has been applied.
-func DescribeImport(b *users.Batch) Imported {
-	out := Imported{Changed: len(b.Rows)}
-	for i := range b.Rows {
-		if row := &b.Rows[i]; row.Generated != "" {
-			out.Passwords = append(out.Passwords, Credentials{row.Name, row.Generated})
-		}
-	}
-	return out
-}
-
-// AccountChange is a request to create or change a user.
-type AccountChange struct {
-	Password  string   `json:"password,omitempty" doc:"Password. Required for a new user. Omit it to keep the current password."`
-	Groups    []string `json:"groups,omitempty"`
-	Superuser bool     `json:"superuser,omitempty"`
-	Tenant    *string  `json:"tenant,omitempty" doc:"Tenant, * for all tenants, or - to let the settings decide. Omit it to keep the current tenant."`
-}
-
-// RuleFile is the path and content of the ACL file.
-type RuleFile struct {
-	Path     string `json:"path"`
-	Text     string `json:"text"`
-	ReadOnly bool   `json:"read_only,omitempty" doc:"Whether only an edit of the file can change the rules."`
-	Version  string `json:"version" doc:"Version of the file content. Send it with an update so that concurrent changes are detected."`
-}
-
-// RuleChange is a request to replace the content of the ACL file.
-type RuleChange struct {
-	Text    string `json:"text"`
-	Version string `json:"version" doc:"Version of the content being replaced. The request fails if the file has changed since. Omit it for the first rules."`
-	Confirm bool   `json:"confirm,omitempty" doc:"Must be true, because every change of the ACL rules needs a confirmation."`
 }
 
 // Question holds the parameters of a permission test. Exactly one of Publish, Subscribe and Receive
@@ -105,14 +49,6 @@ type Question struct {
 	Retain        bool     `query:"retain"`
 }
 
-// Verdict is the result of a permission test.
-type Verdict struct {
-	Allowed bool   `json:"allowed"`
-	Partial bool   `json:"part" doc:"True if the client is allowed to receive messages on some, but not all, of the topics that the filter matches."`
-	Rule    string `json:"rule,omitempty" doc:"Location of the deciding rule, as FILE:LINE."`
-	Why     string `json:"why"`
-}
-
 // UserParams holds the path parameter that identifies a user.
 type UserParams struct {
 	User string `path:"user" doc:"User name, percent-encoded."`
@@ -120,16 +56,16 @@ type UserParams struct {
 
 func (a *api) registerAccountEndpoints() {
 	const u, r = prefix + "users", prefix + "access/rules"
-	registerJSON(a, endpoint{request: "GET " + u, role: Viewer, summary: "List the users, sorted by name"}, a.listAccounts)
-	registerStream(a, endpoint{request: "POST " + prefix + "user-import", role: Admin, summary: "Create, update or remove the users in a CSV file, all or none", accepts: "text/csv", timeout: noTimeout}, "application/json", a.importUsers)
-	registerStream(a, endpoint{request: "GET " + prefix + "user-export", role: Admin, summary: "Export users with their password hashes as CSV", timeout: noTimeout}, "text/csv", a.exportUsers)
-	registerAction(a, endpoint{request: "PUT " + u + "/{user}", role: Admin, summary: "Create or update a user; takes effect immediately", timeout: longTimeout}, a.setAccount)
-	registerAction(a, endpoint{request: "DELETE " + u + "/{user}", role: Admin, summary: "Delete a user and close the user's connections", timeout: longTimeout}, a.removeAccount)
+	registerJSON(a, endpoint{request: "GET " + u, role: adminauth.Viewer, summary: "List the users, sorted by name"}, a.listAccounts)
+	registerStream(a, endpoint{request: "POST " + prefix + "user-import", role: adminauth.Admin, summary: "Create, update or remove the users in a CSV file, all or none", accepts: "text/csv", returns: reflect.TypeFor[adminapi.Imported](), timeout: noTimeout}, "application/json", a.importUsers)
+	registerStream(a, endpoint{request: "GET " + prefix + "user-export", role: adminauth.Admin, summary: "Export users with their password hashes as CSV", timeout: noTimeout}, "text/csv", a.exportUsers)
+	registerAction(a, endpoint{request: "PUT " + u + "/{user}", role: adminauth.Admin, summary: "Create or update a user; takes effect immediately", timeout: longTimeout}, a.setAccount)
+	registerAction(a, endpoint{request: "DELETE " + u + "/{user}", role: adminauth.Admin, summary: "Delete a user and close the user's connections", timeout: longTimeout}, a.removeAccount)
 	a.registerUserMessageEndpoints()
-	registerJSON(a, endpoint{request: "GET " + r, role: Viewer, summary: "Get the ACL file"}, a.getRules)
-	registerJSON(a, endpoint{request: "PUT " + r, role: Admin, summary: "Validate, save and apply new ACL rules", maxBodyBytes: 1 << 20}, a.setRules)
-	registerJSON(a, endpoint{request: "GET " + prefix + "access/test", role: Viewer, summary: "Test a client's permissions and show the deciding ACL rule"}, a.testPermissions)
-	registerJSON(a, endpoint{request: "GET " + prefix + "audit", role: Admin, summary: "List the audit log: changes made through the admin API on all nodes, newest first. Each node reports only the changes made since its last start"}, a.listAudit)
+	registerJSON(a, endpoint{request: "GET " + r, role: adminauth.Viewer, summary: "Get the ACL file"}, a.getRules)
+	registerJSON(a, endpoint{request: "PUT " + r, role: adminauth.Admin, summary: "Validate, save and apply new ACL rules", maxBodyBytes: 1 << 20}, a.setRules)
+	registerJSON(a, endpoint{request: "GET " + prefix + "access/test", role: adminauth.Viewer, summary: "Test a client's permissions and show the deciding ACL rule"}, a.testPermissions)
+	registerJSON(a, endpoint{request: "GET " + prefix + "audit", role: adminauth.Admin, summary: "List the audit log: changes made through the admin API on all nodes, newest first. Each node reports only the changes made since its last start"}, a.listAudit)
 }
 
 var errRulesChanged = errors.New("the ACL rules have changed since you read them; fetch them and try again")
@@ -142,17 +78,17 @@ func (a *api) findUsers(in *UserFilter, after string) iter.Seq[*users.User] {
 func (a *api) listAccounts(ctx context.Context, in *struct {
 	UserFilter
 	Paging
-}) (page Page[Account], err error) {
-	var some []Account
+}) (page adminapi.Page[adminapi.Account], err error) {
+	var some []adminapi.Account
 	for u := range a.findUsers(&in.UserFilter, in.After) {
-		if callerFromContext(ctx).provisioner.has(u) {
-			some = append(some, DescribeUser(u))
+		if callerFromContext(ctx).provisioner.Has(u) {
+			some = append(some, adminapi.DescribeUser(u))
 		}
 		if len(some) > in.Limit {
 			break
 		}
 	}
-	return paginate(some, &in.Paging, func(u Account) string { return u.Name }), nil
+	return paginate(some, &in.Paging, func(u adminapi.Account) string { return u.Name }), nil
 }
 
 func (a *api) exportUsers(w http.ResponseWriter, _ *http.Request, in *UserFilter) {
@@ -172,12 +108,12 @@ func (a *api) importUsers(w http.ResponseWriter, r *http.Request, in *struct {
 }) {
 	_ = http.NewResponseController(w).SetWriteDeadline(time.Time{})
 	ctx, o := r.Context(), users.ImportOptions{Mode: users.ImportMode(in.Mode), Generate: in.Generate, FastHash: in.FastHash}
-	var affected AffectedConnections
+	var affected adminapi.AffectedConnections
 	b, err := users.ReadBatch(ctx, http.MaxBytesReader(w, r.Body, maxImportBytes), o)
 	if err != nil {
 		err = Invalid("%v", err)
 	} else if b.OldPassword, err = a.adaptToLevel(users.OldPassword(in.OldPassword)); err == nil && len(b.Rows) > 0 {
-		callerFromContext(ctx).provisioner.addDefaults(b)
+		callerFromContext(ctx).provisioner.AddDefaults(b)
 		affected = a.countAffected(ctx, b)
 		names := make([]string, len(b.Rows))
 		for i := range b.Rows {
@@ -193,10 +129,10 @@ func (a *api) importUsers(w http.ResponseWriter, r *http.Request, in *struct {
 		})
 	}
 	if err != nil {
-		a.toFailure(ctx, err).write(w)
+		writeFailure(w, a.toFailure(ctx, err))
 		return
 	}
-	result := DescribeImport(b)
+	result := adminapi.DescribeImport(b)
 	result.AffectedConnections = affected
 	_ = encode(w, result)
 }
@@ -205,15 +141,15 @@ func (a *api) setAccount(ctx context.Context, in *struct {
 	UserParams
 	Create      bool   `query:"create" doc:"Whether to fail with status 409 if the user already exists."`
 	OldPassword string `query:"old_password" enum:"revoke,keep_connections,keep" doc:"What becomes of a replaced password, as in user-import. The default for a new password is 'revoke'."`
-	Body        AccountChange
+	Body        adminapi.AccountChange
 }) error {
 	defer a.beginUpdate()()
 	name, c := in.User, &in.Body
 	if c.Tenant != nil && *c.Tenant == "" {
-		return errEmptyTenant()
+		return adminapi.ErrEmptyTenant
 	}
-	if scope := callerFromContext(ctx).provisioner; scope != nil && scope.tenant != "" {
-		c.Tenant = cmp.Or(c.Tenant, new(string(scope.tenant)))
+	if scope := callerFromContext(ctx).provisioner; scope != nil && scope.Tenant != "" {
+		c.Tenant = cmp.Or(c.Tenant, new(string(scope.Tenant)))
 	}
 	var hash users.PasswordHash
 	what := users.KeepConnections
@@ -236,7 +172,7 @@ func (a *api) setAccount(ctx context.Context, in *struct {
 			u.Tenant = old.Tenant
 		}
 		if old != nil && in.Create {
-			return &Failure{Message: "user " + name + " already exists; edit that user, or choose another name", Code: "exists", status: http.StatusConflict}
+			return &adminapi.Failure{Message: "user " + name + " already exists; edit that user, or choose another name", Code: "exists", Status: http.StatusConflict}
 		} else if old != nil {
 			if err := u.InheritPassword(old, what); err != nil {
 				return Invalid("%v", err)
@@ -281,13 +217,13 @@ func (a *api) removeUser(ctx context.Context, name string) error {
 	})
 }
 
-func (a *api) getRules(context.Context, *struct{}) (RuleFile, error) {
+func (a *api) getRules(context.Context, *struct{}) (adminapi.RuleFile, error) {
 	current := a.Config.Read()
 	f := current.Files[configuration.RulesKey]
 	if f.Name == "" {
-		return RuleFile{}, NotFound("there are no ACL rules; set access.rules, or save the first ones")
+		return adminapi.RuleFile{}, NotFound("there are no ACL rules; set access.rules, or save the first ones")
 	}
-	return RuleFile{f.Name, access.RedactRules(f.Text, f.Name), current.IsFromFile(configuration.RulesKey), contentVersion([]byte(f.Text))}, nil
+	return adminapi.RuleFile{Path: f.Name, Text: access.RedactRules(f.Text, f.Name), ReadOnly: current.IsFromFile(configuration.RulesKey), Version: contentVersion([]byte(f.Text))}, nil
 }
 
 // contentVersion returns a short hash of text, which is used to detect concurrent edits.
@@ -296,7 +232,7 @@ func contentVersion(text []byte) string {
 	return hex.EncodeToString(sum[:8])
 }
 
-func (a *api) setRules(ctx context.Context, in *struct{ Body RuleChange }) (RuleFile, error) {
+func (a *api) setRules(ctx context.Context, in *struct{ Body adminapi.RuleChange }) (adminapi.RuleFile, error) {
 	c := &in.Body
 	_, err := a.ChangeConfig(ctx, callerFromContext(ctx).describe(), confirmationOf(false, c.Confirm), func(current *configuration.State) (configuration.Content, error) {
 		next, old := current.Clone(), current.Files[configuration.RulesKey]
@@ -317,12 +253,12 @@ func (a *api) setRules(ctx context.Context, in *struct{ Body RuleChange }) (Rule
 		return next, nil
 	})
 	if err != nil {
-		return RuleFile{}, err
+		return adminapi.RuleFile{}, err
 	}
 	return a.getRules(ctx, nil)
 }
 
-func (a *api) testPermissions(_ context.Context, q *Question) (v Verdict, err error) {
+func (a *api) testPermissions(_ context.Context, q *Question) (v adminapi.Verdict, err error) {
 	if given := slices.DeleteFunc([]string{q.Publish, q.Subscribe, q.Receive}, func(s string) bool { return s == "" }); len(given) != 1 {
 		return v, Invalid("set exactly one of the parameters 'publish', 'subscribe' and 'receive'")
 	}
@@ -342,5 +278,5 @@ func (a *api) testPermissions(_ context.Context, q *Question) (v Verdict, err er
 	asked.HasUsers, asked.External = a.Users.HasLoginMethods(), a.Users.HasAuthorizationSources()
 	asked.AddUser(a.Users.CopyUsers())
 	d := asked.Evaluate(a.Config.Read().Files[configuration.RulesKey].Name, a.Rules.FromFile())
-	return Verdict{Allowed: d.Allowed, Partial: d.Part, Rule: d.Rule, Why: d.Why}, nil
+	return adminapi.Verdict{Allowed: d.Allowed, Partial: d.Part, Rule: d.Rule, Why: d.Why}, nil
 }

@@ -24,6 +24,8 @@ import (
 	"github.com/millrace-mq/millrace/internal/cluster/standby"
 	"github.com/millrace-mq/millrace/internal/connector"
 	"github.com/millrace-mq/millrace/internal/node/admin/web"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
+	"github.com/millrace-mq/millrace/internal/node/adminauth"
 	"github.com/millrace-mq/millrace/internal/node/bans"
 	"github.com/millrace-mq/millrace/internal/node/gateway"
 	"github.com/millrace-mq/millrace/internal/node/historyservice"
@@ -68,7 +70,7 @@ type Options struct {
 	// EditUsers changes the users that were created through the API, and applies the result.
 	EditUsers func(ctx context.Context, change func(*users.File) error) error
 	// Explain answers q with the help of get, which requests a path of this API as the caller.
-	Explain func(q *ExplainQuery, zone *time.Location, get func(path string, result any) error) ([]string, error)
+	Explain func(q *adminapi.ExplainQuery, zone *time.Location, get func(path string, result any) error) ([]string, error)
 	// Enter is gateway.Options.Connect.
 	Enter func(asUser bool) (net.Conn, error)
 	// LogInKey returns the identity and the rights, which may be nil, that a connection from Enter
@@ -79,9 +81,9 @@ type Options struct {
 	Log         *slog.Logger
 	NodeComponents
 
-	logins      *loginSessions
-	keys        *keyCache
-	audit       *auditLog
+	logins      *adminauth.LoginSessions
+	keys        *adminauth.KeyCache
+	audit       *adminauth.AuditLog
 	guesses     *access.GuessLimiter // rate-limits attempts with invalid tokens
 	conns       *connLimits
 	gateway     *gateway.Gateway
@@ -105,7 +107,7 @@ type NodeComponents struct {
 	Zone          string
 	CheckReady    func() error // like Options.Ready
 	// ReloadNode reloads settings, users and certificates, and returns what changed.
-	ReloadNode func(ignoresEdits bool) (ReloadReport, error)
+	ReloadNode func(ignoresEdits bool) (adminapi.ReloadReport, error)
 	Config     Configurator
 	Past       *historyservice.History // nil if message history is disabled
 	// Users authenticates password logins. It is nil if an embedding program replaced
@@ -124,8 +126,8 @@ type Server struct {
 	conns        *connLimits
 	gateway      *gateway.Gateway
 	replyTopics  sync.Map // the global topics on which requests wait; see claimReplyTopic
-	logins       *loginSessions
-	audit        auditLog
+	logins       *adminauth.LoginSessions
+	audit        adminauth.AuditLog
 	guesses      *access.GuessLimiter
 	handler      atomic.Pointer[router]
 	servingMu    sync.Mutex
@@ -155,7 +157,7 @@ func Start(o Options) (*Server, error) {
 		}
 		l = tls.NewListener(l, secure.Config())
 	}
-	s := &Server{listener: l, certificates: secure, conns: newConnLimits(o.MemoryLimit), logins: new(loginSessions), guesses: access.NewGuessLimiter(), profiles: o.Pprof, done: make(chan struct{})}
+	s := &Server{listener: l, certificates: secure, conns: newConnLimits(o.MemoryLimit), logins: new(adminauth.LoginSessions), guesses: access.NewGuessLimiter(), profiles: o.Pprof, done: make(chan struct{})}
 	s.gateway = gateway.New(gateway.Options{
 		Connect:        func(asUser bool) (net.Conn, error) { return s.handler.Load().o.Enter(asUser) },
 		MaxTopicLevels: func() int { return s.handler.Load().o.Broker.MaxTopicLevels() },
@@ -276,29 +278,29 @@ func (s *Server) Stop(ctx context.Context) error {
 
 // routes returns the router for all requests of the admin listener.
 func routes(o Options) *router {
-	o.keys = new(keyCache)
+	o.keys = new(adminauth.KeyCache)
 	mux := newRouter(&o)
-	mux.handle("GET /livez", Anyone, func(w http.ResponseWriter, _ *http.Request) { writeJSONField(w, http.StatusOK, "status", "live") })
-	mux.handle("GET /readyz", Anyone, func(w http.ResponseWriter, _ *http.Request) {
+	mux.handle("GET /livez", adminauth.Anyone, func(w http.ResponseWriter, _ *http.Request) { writeJSONField(w, http.StatusOK, "status", "live") })
+	mux.handle("GET /readyz", adminauth.Anyone, func(w http.ResponseWriter, _ *http.Request) {
 		if err := o.Ready(); err != nil {
 			writeJSONField(w, http.StatusServiceUnavailable, "error", err.Error())
 			return
 		}
 		writeJSONField(w, http.StatusOK, "status", "ready")
 	})
-	web.Register(func(pattern string, h http.HandlerFunc) { mux.handle(pattern, Anyone, h) })
+	web.Register(func(pattern string, h http.HandlerFunc) { mux.handle(pattern, adminauth.Anyone, h) })
 	if o.Pprof {
-		mux.handle("/debug/pprof/", Admin, pprofHandler().ServeHTTP)
+		mux.handle("/debug/pprof/", adminauth.Admin, pprofHandler().ServeHTTP)
 	}
 	if o.Metrics == nil {
-		mux.handle("/", Anyone, func(w http.ResponseWriter, _ *http.Request) {
+		mux.handle("/", adminauth.Anyone, func(w http.ResponseWriter, _ *http.Request) {
 			writeJSONField(w, http.StatusServiceUnavailable, "error", "the node is starting; see /readyz for progress")
 		})
 		return mux
 	}
-	scraper := Viewer
+	scraper := adminauth.Viewer
 	if o.PublicMetrics || o.Token == "" { // a scraper usually runs as another operating system user
-		scraper = Anyone
+		scraper = adminauth.Anyone
 	}
 	mux.handle("GET /metrics", scraper, o.Metrics.ServeHTTP)
 	if o.IsStandby {

@@ -6,18 +6,18 @@ import (
 	"errors"
 	"io"
 	"net/http"
-	"net/url"
 	"reflect"
 	"sort"
 	"strings"
 	"sync"
 	"sync/atomic"
-	"time"
 
 	"github.com/danielgtaylor/huma/v2"
 	"github.com/danielgtaylor/huma/v2/adapters/humago"
 
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
+	"github.com/millrace-mq/millrace/internal/node/adminauth"
 	"github.com/millrace-mq/millrace/internal/queues"
 )
 
@@ -27,10 +27,11 @@ const prefix = "/api/v1/"
 // api serves the endpoints of the admin API.
 type api struct {
 	Options
-	huma           huma.API
-	router         *router
-	largeBodySlots [Admin + 1]chan struct{} // per-role semaphore for requests with large bodies
-	tenantSlots    chan struct{}            // the same for the keys of tenants
+	huma   huma.API
+	router *router
+	// Per-role semaphore for requests with large bodies.
+	largeBodySlots [adminauth.Admin + 1]chan struct{}
+	tenantSlots    chan struct{} // the same for the keys of tenants
 	// By tenant.ID or name of a narrow key, a semaphore with one slot.
 	slotOfTenant sync.Map
 	updateSlot   chan struct{}                // see beginUpdate
@@ -51,14 +52,6 @@ const (
 	maxTenantsLarge    = 8                             // the same for all keys of tenants
 )
 
-// A Page is one page of a paginated list.
-type Page[T any] struct {
-	Items []T    `json:"items"`
-	Next  string `json:"next,omitempty" doc:"Cursor for the next page. Pass it as the 'after' parameter, or as 'offset' when you list queue messages. Omitted on the last page."`
-	// Missing is set only for lists that span all nodes of a cluster.
-	Missing []string `json:"missing,omitempty" doc:"Cluster nodes that did not respond. The list omits the items on these nodes. If all nodes responded but some session shards have no owner, the only entry is 'owners of N session shards'."`
-}
-
 // Paging holds the query parameters of a paginated list.
 type Paging struct {
 	After string `query:"after" doc:"Pagination cursor: the value of 'next' in the previous page."`
@@ -71,10 +64,10 @@ type LimitParam struct {
 }
 
 // paginate returns the requested page of all, which must be sorted by name.
-func paginate[T any](all []T, in *Paging, name func(T) string) Page[T] {
+func paginate[T any](all []T, in *Paging, name func(T) string) adminapi.Page[T] {
 	begin := sort.Search(len(all), func(i int) bool { return name(all[i]) > in.After })
 	end := min(len(all), begin+in.Limit)
-	page := Page[T]{Items: append([]T{}, all[begin:end]...)}
+	page := adminapi.Page[T]{Items: append([]T{}, all[begin:end]...)}
 	if end < len(all) {
 		page.Next = name(all[end-1])
 	}
@@ -94,7 +87,7 @@ func newAPI(o Options, mux *router) *api {
 			Info:           &huma.Info{Title: "Millrace", Version: "1", Description: "The admin API of a Millrace node. See docs/reference/admin-api.md for details."},
 			OnAddOperation: []huma.AddOpFunc{describeBarrier},
 			Components: &huma.Components{
-				Schemas:         huma.NewMapRegistry("#/components/schemas/", huma.DefaultSchemaNamer),
+				Schemas:         huma.NewMapRegistry("#/components/schemas/", nameSchema),
 				SecuritySchemes: map[string]*huma.SecurityScheme{"token": {Type: "http", Scheme: "bearer"}},
 			},
 		},
@@ -123,8 +116,16 @@ func newAPI(o Options, mux *router) *api {
 	a.registerQueueMessageEndpoints()
 	a.registerGroupEndpoints()
 	a.registerClusterEndpoints()
-	mux.handle("GET "+prefix+"openapi.json", Anyone, a.openAPIHandler())
+	mux.handle("GET "+prefix+"openapi.json", adminauth.Anyone, a.openAPIHandler())
 	return a
+}
+
+// nameSchema avoids the name Client, which generators use for the HTTP client itself.
+func nameSchema(t reflect.Type, hint string) string {
+	if name := huma.DefaultSchemaNamer(t, hint); name != "Client" {
+		return name
+	}
+	return "ClientSummary"
 }
 
 // openAPIHandler returns a handler that serves the OpenAPI document generated from the registered
@@ -134,7 +135,7 @@ func (a *api) openAPIHandler() http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		b, err := text()
 		if err != nil {
-			a.toFailure(r.Context(), err).write(w)
+			writeFailure(w, a.toFailure(r.Context(), err))
 			return
 		}
 		setJSONHeaders(w)
@@ -178,17 +179,5 @@ func setJSONHeaders(w http.ResponseWriter) {
 	h.Set("X-Content-Type-Options", "nosniff")
 }
 
-// Date formats t as the API's timestamp: RFC 3339 in UTC with milliseconds.
-func Date(t time.Time) string { return t.UTC().Format("2006-01-02T15:04:05.000Z07:00") }
-
 // date formats a reading of the node's clock, in milliseconds, as an API timestamp.
-func (nc *NodeComponents) date(ms int64) string { return Date(nc.Clock.Date(ms)) }
-
-// PathOf appends each name to the base path (the first argument) as a percent-encoded path segment.
-func PathOf(above string, names ...string) string {
-	for _, n := range names {
-		// Escape dots too, because a name may be "..".
-		above += "/" + strings.ReplaceAll(url.PathEscape(n), ".", "%2E")
-	}
-	return above
-}
+func (nc *NodeComponents) date(ms int64) string { return adminapi.Date(nc.Clock.Date(ms)) }

@@ -11,7 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/access"
 	"github.com/millrace-mq/millrace/internal/access/users"
 	"github.com/millrace-mq/millrace/internal/broker"
-	"github.com/millrace-mq/millrace/internal/cluster/replicas"
+	"github.com/millrace-mq/millrace/internal/node/adminauth"
 	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 	"github.com/millrace-mq/millrace/internal/store/feature"
 	"github.com/millrace-mq/millrace/mqtt"
@@ -63,10 +63,10 @@ func (c *caller) roleName() string {
 }
 
 // checkKeyScope validates the role of a new key, and the fields that belong to it.
-func (a *api) checkKeyScope(creator *caller, k *storedKey) error {
+func (a *api) checkKeyScope(creator *caller, k *adminauth.StoredKey) error {
 	isNarrow := k.Role == userRole || k.Role == provisionerRole
 	switch {
-	case !isNarrow && parseRole(k.Role) == Anyone:
+	case !isNarrow && adminauth.ParseRole(k.Role) == adminauth.Anyone:
 		return Invalid(`invalid field "role": %q is not viewer, operator, admin, user or provisioner`, k.Role)
 	case (k.Role == userRole) != (k.User != ""):
 		return Invalid(`the role "user" and the field "user" require each other`)
@@ -97,7 +97,7 @@ type actingUser struct {
 
 // logInKey repeats the login of a key's connection, so that each request sees the user's current
 // state. The client ID includes the node, because one ID can have only one connection in a cluster.
-func (o *Options) logInKey(k *storedKey) (*actingUser, error) {
+func (o *Options) logInKey(k *adminauth.StoredKey) (*actingUser, error) {
 	who, rights, err := o.LogInKey(access.KeyClientPrefix+k.Name+":"+o.Name, k.User)
 	if refusal, ok := errors.AsType[*mqtt.Error](err); ok {
 		return nil, errors.New(refusal.Reason)
@@ -121,39 +121,7 @@ func (c *caller) userTenant() tenant.ID {
 // anyTenant returns the tenant of the caller's key or user.
 func (c *caller) anyTenant() tenant.ID { return cmp.Or(c.tenant, c.userTenant()) }
 
-// UserKeys finds the API keys that act as users. The zero value is ready, and safe for concurrent
-// use.
-type UserKeys struct{ cache keyCache }
-
-// RevokeOrphans revokes the keys whose users no longer exist, so that a later user of the same name
-// does not inherit them. current must return the users as of its call or later. It may return nil
-// if it cannot.
-func (u *UserKeys) RevokeOrphans(ctx context.Context, con *replicas.Controller, current func() *users.File) error {
-	keys, _ := u.cache.list(con) // an invalid document has no usable key
-	if !slices.ContainsFunc(keys, func(k storedKey) bool { return k.User != "" }) {
-		return nil
-	}
-	all, orphans := current(), map[string]bool{}
-	for _, k := range keys {
-		if k.User != "" && all != nil && all.Find(k.User) == nil {
-			orphans[k.Hash] = true
-		}
-	}
-	if len(orphans) == 0 {
-		return nil
-	}
-	return updateKeys(ctx, con, func(keys []storedKey) ([]storedKey, error) {
-		return slices.DeleteFunc(keys, func(k storedKey) bool { return orphans[k.Hash] }), nil
-	})
-}
-
-// provisionerScope selects the users that a key manages. A nil scope has all users.
-type provisionerScope struct {
-	groups []string
-	tenant tenant.ID
-}
-
-func checkProvisionerScope(k *storedKey) error {
+func checkProvisionerScope(k *adminauth.StoredKey) error {
 	if len(k.Groups) == 0 && k.Tenant == "" {
 		return Invalid(`a key with the role "provisioner" needs groups, a tenant or both`)
 	}
@@ -166,16 +134,6 @@ func checkProvisionerScope(k *storedKey) error {
 	return nil
 }
 
-// has reports whether the key manages u. Under a key that names groups, a user without any group is
-// someone else's, such as a back end that the ACL rules name.
-func (s *provisionerScope) has(u *users.User) bool {
-	if s == nil {
-		return true
-	}
-	hasOtherGroup := slices.ContainsFunc(u.Groups, func(g string) bool { return !slices.Contains(s.groups, g) })
-	return !u.Superuser && u.Tenant == string(s.tenant) && !hasOtherGroup && (len(u.Groups) > 0 || len(s.groups) == 0)
-}
-
 // editUsers calls EditUsers for a change of the named users. For a provisioner, each of them must
 // be in its scope, or not exist, both before and after the change.
 func (a *api) editUsers(ctx context.Context, names []string, change func(*users.File) error) error {
@@ -185,7 +143,7 @@ func (a *api) editUsers(ctx context.Context, names []string, change func(*users.
 	}
 	return a.EditUsers(ctx, func(f *users.File) error {
 		for _, name := range names {
-			if u := f.Find(name); u != nil && !scope.has(u) {
+			if u := f.Find(name); u != nil && !scope.Has(u) {
 				return forbidden("the user %s is outside the groups or the tenant of this key", name)
 			} else if u == nil && a.Rules.NamesUser(name) { // the name alone would grant rights
 				return forbidden("the ACL rules name the user %s, so only an admin can create it", name)
@@ -195,22 +153,11 @@ func (a *api) editUsers(ctx context.Context, names []string, change func(*users.
 			return err
 		}
 		for _, name := range names {
-			if u := f.Find(name); u != nil && !scope.has(u) {
+			if u := f.Find(name); u != nil && !scope.Has(u) {
 				return forbidden("the user %s must be no superuser, and have only this key's groups (%s) and its tenant (%s)",
-					name, cmp.Or(strings.Join(scope.groups, ", "), "none"), cmp.Or(scope.tenant, "none"))
+					name, cmp.Or(strings.Join(scope.Groups, ", "), "none"), cmp.Or(scope.Tenant, "none"))
 			}
 		}
 		return nil
 	})
-}
-
-// addDefaults gives the rows of a batch the scope's tenant, if it lacks that column.
-func (s *provisionerScope) addDefaults(b *users.Batch) {
-	if s == nil || s.tenant == "" || slices.Contains(b.Columns, "tenant") {
-		return
-	}
-	b.Columns = append(b.Columns, "tenant")
-	for i := range b.Rows {
-		b.Rows[i].Tenant = string(s.tenant)
-	}
 }

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/node/adminauth"
 	"github.com/millrace-mq/millrace/internal/platform/logging"
 )
 
@@ -16,12 +17,12 @@ func TestFrequentRequestsDoNotSuppressTheAudit(t *testing.T) {
 		log.Logger().InfoContext(c.auditContext(), "admin request", slog.String("who", c.name))
 	}
 	for range 2 * logging.Burst {
-		record(caller{role: Anyone})
-		record(caller{role: Operator, tenant: "b", isPublish: true})
-		record(caller{role: Operator, tenant: "a"})
-		record(caller{role: Admin, name: "kept"})
+		record(caller{role: adminauth.Anyone})
+		record(caller{role: adminauth.Operator, tenant: "b", isPublish: true})
+		record(caller{role: adminauth.Operator, tenant: "a"})
+		record(caller{role: adminauth.Admin, name: "kept"})
 	}
-	record(caller{role: Operator, tenant: "b", name: "kept"})
+	record(caller{role: adminauth.Operator, tenant: "b", name: "kept"})
 	log.Flush(time.Minute)
 	if got := strings.Count(out.String(), "who=kept"); got != 2*logging.Burst+1 {
 		t.Errorf("%d actions are in the log", got)

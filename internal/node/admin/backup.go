@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/cluster/replicas"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/internal/node/storage"
 )
 
@@ -17,10 +18,6 @@ const backupWriteTimeout = time.Minute
 // backupConflictErrors are the errors that mean this node cannot make the backup now. They result
 // in status 409.
 var backupConflictErrors = []error{storage.ErrBackupRunning, storage.ErrBackupFull, storage.ErrBackupTables, replicas.ErrBehind}
-
-// CodePartialBackup is the Failure.Code returned when a backup is requested from a node that stores
-// only part of the cluster's data.
-const CodePartialBackup = "partial"
 
 // backup streams a backup. A failure after the first byte aborts the connection; the backup format
 // lets readers detect the truncation.
@@ -41,7 +38,7 @@ func (o *Options) sendBackup(w http.ResponseWriter, r *http.Request, isPartial b
 		return
 	case errors.Is(err, replicas.ErrPartial):
 		o.Log.Warn("backup refused", "peer", r.RemoteAddr, "error", err)
-		writeJSON(w, http.StatusConflict, &Failure{Message: err.Error(), Code: CodePartialBackup})
+		writeJSON(w, http.StatusConflict, &adminapi.Failure{Message: err.Error(), Code: adminapi.CodePartialBackup})
 		return
 	case slices.ContainsFunc(backupConflictErrors, func(r error) bool { return errors.Is(err, r) }):
 		o.Log.Warn("backup refused", "peer", r.RemoteAddr, "error", err)

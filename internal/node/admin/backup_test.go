@@ -12,13 +12,14 @@ import (
 	"testing"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/node/adminauth"
 	"github.com/millrace-mq/millrace/internal/node/storage"
 )
 
 // backups starts a server with short timeouts that serves the given backup function.
 func backups(t *testing.T, token string, backup func(ctx context.Context, w io.Writer) error) string {
 	t.Helper()
-	o := Options{Token: token, audit: new(auditLog), Backup: func(ctx context.Context, w io.Writer, _ bool) error { return backup(ctx, w) }, Log: slog.New(slog.DiscardHandler), Metrics: http.NotFoundHandler(), Ready: func() error { return nil }}
+	o := Options{Token: token, audit: new(adminauth.AuditLog), Backup: func(ctx context.Context, w io.Writer, _ bool) error { return backup(ctx, w) }, Log: slog.New(slog.DiscardHandler), Metrics: http.NotFoundHandler(), Ready: func() error { return nil }}
 	s := httptest.NewUnstartedServer(routes(o))
 	s.Config.ReadTimeout, s.Config.WriteTimeout = 50*time.Millisecond, 50*time.Millisecond
 	s.Config.ErrorLog = slog.NewLogLogger(slog.DiscardHandler, slog.LevelError)

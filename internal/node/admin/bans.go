@@ -10,29 +10,12 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/access/rules"
 	"github.com/millrace-mq/millrace/internal/config"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
+	"github.com/millrace-mq/millrace/internal/node/adminauth"
 	"github.com/millrace-mq/millrace/internal/node/bans"
 	"github.com/millrace-mq/millrace/internal/platform/logging"
 	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 )
-
-// Ban keeps a client ID, a user or an address range from connecting to any node.
-type Ban struct {
-	Kind    string `json:"kind" enum:"client,user,address"`
-	Value   string `json:"value" doc:"Client ID, user name, or network in CIDR notation."`
-	Reason  string `json:"reason,omitempty"`
-	By      string `json:"by" doc:"Caller who created the ban. For an automatic ban, the value is 'limits.flapping_connects'."`
-	Created string `json:"created" format:"date-time"`
-	Expires string `json:"expires,omitempty" format:"date-time" doc:"Time when the ban ends. Omitted for a permanent ban."`
-	Purge   bool   `json:"purge,omitempty" doc:"Whether the messages of the matching clients were deleted."`
-}
-
-// NewBan is the body of a request to create a ban.
-type NewBan struct {
-	Duration string `json:"duration,omitempty" doc:"Duration of the ban, such as 30m or 7d. Omit it for a permanent ban."`
-	Reason   string `json:"reason,omitempty" doc:"Note for other operators, up to 200 bytes. Clients do not see it."`
-	Purge    bool   `json:"purge,omitempty" doc:"Also delete the retained messages that the matching clients have published, and their messages that are queued in sessions. Messages in durable queues and in the history stay."`
-	Force    bool   `json:"force,omitempty" doc:"Ban a client ID even if only tenants have a client with that ID. The ban does not apply to those clients."`
-}
 
 // BanParams holds the path parameters that identify a ban.
 type BanParams struct {
@@ -42,19 +25,19 @@ type BanParams struct {
 
 func (a *api) registerBanEndpoints() {
 	const b = prefix + "bans"
-	registerJSON(a, endpoint{request: "GET " + b, role: Viewer, summary: "List the banned client IDs, users and addresses"}, a.listBans)
-	registerJSON(a, endpoint{request: "PUT " + b + "/{kind}/{value}", role: Operator, summary: "Ban a client ID, user or address range on all nodes, and disconnect its clients"}, a.addBan)
-	registerAction(a, endpoint{request: "DELETE " + b + "/{kind}/{value}", role: Operator, summary: "Remove a ban"}, a.removeBan)
+	registerJSON(a, endpoint{request: "GET " + b, role: adminauth.Viewer, summary: "List the banned client IDs, users and addresses"}, a.listBans)
+	registerJSON(a, endpoint{request: "PUT " + b + "/{kind}/{value}", role: adminauth.Operator, summary: "Ban a client ID, user or address range on all nodes, and disconnect its clients"}, a.addBan)
+	registerAction(a, endpoint{request: "DELETE " + b + "/{kind}/{value}", role: adminauth.Operator, summary: "Remove a ban"}, a.removeBan)
 }
 
-func (a *api) describeBan(e *bans.Record) Ban {
-	return Ban{Kind: e.Kind, Value: e.Value, Reason: e.Reason, By: e.By, Created: a.date(e.Created), Expires: a.optionalDate(e.Until), Purge: e.Purge}
+func (a *api) describeBan(e *bans.Record) adminapi.Ban {
+	return adminapi.Ban{Kind: e.Kind, Value: e.Value, Reason: e.Reason, By: e.By, Created: a.date(e.Created), Expires: a.optionalDate(e.Until), Purge: e.Purge}
 }
 
-func (a *api) listBans(_ context.Context, in *Paging) (Page[Ban], error) {
+func (a *api) listBans(_ context.Context, in *Paging) (adminapi.Page[adminapi.Ban], error) {
 	all := slices.DeleteFunc(a.Bans.Entries(), func(e bans.Record) bool { return e.Kind == bans.Tenant })
 	entries := paginate(all, in, func(e bans.Record) string { return e.Key() })
-	page := Page[Ban]{Items: []Ban{}, Next: entries.Next}
+	page := adminapi.Page[adminapi.Ban]{Items: []adminapi.Ban{}, Next: entries.Next}
 	for i := range entries.Items {
 		page.Items = append(page.Items, a.describeBan(&entries.Items[i]))
 	}
@@ -91,8 +74,8 @@ func (c *caller) displayName() string { return cmp.Or(logging.Masked(c.name), c.
 
 func (a *api) addBan(ctx context.Context, in *struct {
 	BanParams
-	Body NewBan
-}) (out Ban, err error) {
+	Body adminapi.NewBan
+}) (out adminapi.Ban, err error) {
 	c := callerFromContext(ctx)
 	e := bans.Record{Kind: in.Kind, Reason: in.Body.Reason, By: c.displayName(), Created: a.Clock.Now(), Purge: in.Body.Purge}
 	if e.Value, err = in.canonicalValue(); err != nil {

@@ -9,11 +9,9 @@ import (
 
 	"github.com/danielgtaylor/huma/v2"
 	"github.com/danielgtaylor/huma/v2/adapters/humago"
-)
 
-// UnconfirmedHeader is the response header that names the cluster nodes that did not confirm a
-// successful change, separated by a comma and a space. It is absent if all nodes confirmed.
-const UnconfirmedHeader = "Millrace-Unconfirmed-Nodes"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
+)
 
 // changeBarrier holds back a successful response until the change is in effect on all linked nodes.
 // See docs/design/admin-changes.md.
@@ -62,7 +60,7 @@ func (b *changeBarrier) WriteHeader(status int) {
 	if !b.passed && status/100 == 2 {
 		nodes := b.add(b.api.Replicas.AwaitNodes(b.request.Context()))
 		if len(nodes) > 0 {
-			b.Header().Set(UnconfirmedHeader, strings.Join(nodes, ", "))
+			b.Header().Set(adminapi.UnconfirmedHeader, strings.Join(nodes, ", "))
 			b.api.Log.Warn("nodes did not confirm an admin change", "request", b.request.Pattern, "nodes", nodes)
 		}
 	}
@@ -89,7 +87,7 @@ const hasBarrier = "barrier"
 func describeBarrier(_ *huma.OpenAPI, o *huma.Operation) {
 	for status, response := range o.Responses {
 		if o.Metadata[hasBarrier] != nil && strings.HasPrefix(status, "2") {
-			response.Headers = map[string]*huma.Param{UnconfirmedHeader: {
+			response.Headers = map[string]*huma.Param{adminapi.UnconfirmedHeader: {
 				Description: "Comma-separated names of the cluster nodes that did not confirm the change. Absent if all nodes confirmed it.",
 				Schema:      &huma.Schema{Type: huma.TypeString},
 			}}

@@ -15,38 +15,24 @@ import (
 	"github.com/danielgtaylor/huma/v2/adapters/humago"
 
 	"github.com/millrace-mq/millrace/internal/access"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
+	"github.com/millrace-mq/millrace/internal/node/adminauth"
 	"github.com/millrace-mq/millrace/internal/platform/fairshare"
 	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 )
-
-// Role is a permission level of the admin API. Each role includes the permissions of the lower
-// roles.
-type Role uint8
-
-// The roles, from least to most privileged.
-const (
-	Anyone   Role = iota // unauthenticated; may only log in
-	Viewer               // may read
-	Operator             // may also disconnect, pause, purge and redrive
-	Admin                // may also create, change and delete
-)
-
-var roleNames = [...]string{Anyone: "anyone", Viewer: "viewer", Operator: "operator", Admin: "admin"}
-
-func (r Role) String() string { return roleNames[r] }
 
 // caller identifies the sender of a request.
 type caller struct {
 	// name is the user name or the name of the token setting. It is empty for a local caller.
 	name       string
-	role       Role
+	role       adminauth.Role
 	tenant     tenant.ID // of an API key that is limited to one
 	authMethod string    // "token", "key", "login" or "local"
 	token      string    // the bearer token, for logins only
 
 	// A key with one of these two fields has only the operations of its kind; see checkKeyRequest.
 	user        *actingUser
-	provisioner *provisionerScope
+	provisioner *adminauth.ProvisionerScope
 
 	isConnProtected bool // see connLimits.markAuthenticated
 
@@ -74,19 +60,9 @@ func (c *caller) addAuditField(key string, value any) {
 	c.auditFields = append(c.auditFields, key, value)
 }
 
-// Me is the caller's own identity and role.
-type Me struct {
-	Name   string `json:"name,omitempty" doc:"Name of the caller: a user name, 'key NAME' for an API key, or the name of the setting that holds the token, such as admin.token. Omitted if the 'by' field is 'local'."`
-	Role   string `json:"role" enum:"viewer,operator,admin,user,provisioner"`
-	User   string `json:"user,omitempty" doc:"User as whom the key acts."`
-	Client string `json:"client,omitempty" doc:"Client ID with which the key acts as that user on this node."`
-	Tenant string `json:"tenant,omitempty" doc:"Tenant to which the caller is limited."`
-	By     string `json:"by" enum:"token,key,login,local" doc:"How the caller was authenticated. The value 'local' means that the request was sent on the node's own machine by root or by the operating system user that runs the node."`
-}
-
-func (a *api) me(ctx context.Context, _ *struct{}) (Me, error) {
+func (a *api) me(ctx context.Context, _ *struct{}) (adminapi.Me, error) {
 	c := callerFromContext(ctx)
-	me := Me{Name: c.name, Role: c.roleName(), Tenant: string(c.anyTenant()), By: c.authMethod}
+	me := adminapi.Me{Name: c.name, Role: c.roleName(), Tenant: string(c.anyTenant()), By: c.authMethod}
 	if c.user != nil {
 		me.User, me.Client = c.user.User, c.user.ClientID
 	}
@@ -127,18 +103,20 @@ func (o *Options) authenticate(r *http.Request) (*caller, error) {
 	given, ok := strings.CutPrefix(r.Header.Get("Authorization"), "Bearer ")
 	if !ok && o.Token == "" {
 		if err := checkLocal(r); err != nil {
-			return c, &Failure{Message: err.Error() + "; log in or send a bearer token", Code: "login", status: http.StatusUnauthorized}
+			return c, &adminapi.Failure{Message: err.Error() + "; log in or send a bearer token", Code: "login", Status: http.StatusUnauthorized}
 		}
-		c.role, c.authMethod = Admin, "local"
+		c.role, c.authMethod = adminauth.Admin, "local"
 		return c, nil
 	}
 	if !ok {
-		return c, &Failure{Message: "a bearer token is required: send admin.token, an API key or a login token", Code: "login", status: http.StatusUnauthorized}
+		return c, &adminapi.Failure{Message: "a bearer token is required: send admin.token, an API key or a login token", Code: "login", Status: http.StatusUnauthorized}
 	}
-	if k := o.findKey(given); k != nil {
-		return c, o.applyKey(c, k)
+	if o.Replicas != nil {
+		if k := o.keys.Find(o.Replicas, given, o.Clock.Now()); k != nil {
+			return c, o.applyKey(c, k)
+		}
 	}
-	if o.applyLogin(r.Context(), c, given, o.logins.find(hashToken(given))) {
+	if o.applyLogin(r.Context(), c, given, o.logins.Find(adminauth.HashToken(given))) {
 		return c, nil
 	}
 	return c, o.authenticateToken(r.Context(), c, given)
@@ -146,18 +124,18 @@ func (o *Options) authenticate(r *http.Request) (*caller, error) {
 
 // applyLogin fills in c from a login session and reports whether the session is still valid. It
 // returns false for a nil session.
-func (o *Options) applyLogin(ctx context.Context, c *caller, token string, in *loginSession) bool {
-	if in == nil || o.isLoggedOut(in.key) {
+func (o *Options) applyLogin(ctx context.Context, c *caller, token string, in *adminauth.LoginSession) bool {
+	if in == nil || o.isLoggedOut(in.Key) {
 		return false
 	}
 	role := o.loginRole(o.currentProof(ctx, in, token, c.method != http.MethodGet))
-	if role > Anyone {
-		c.name = in.user
+	if role > adminauth.Anyone {
+		c.name = in.User
 		c.role = role
 		c.authMethod = "login"
 		c.token = token
 	}
-	return role > Anyone
+	return role > adminauth.Anyone
 }
 
 // authenticateToken checks a bearer token against the configured tokens. If none matches, it looks
@@ -171,10 +149,10 @@ func (o *Options) authenticateToken(ctx context.Context, c *caller, given string
 	}
 	for _, t := range []struct {
 		token, name string
-		role        Role
+		role        adminauth.Role
 	}{
-		{o.Token, "admin.token", Admin}, {o.OperatorToken, "admin.operator_token", Operator},
-		{o.ViewerToken, "admin.viewer_token", Viewer}, {metricsToken, "admin.metrics_token", Viewer},
+		{o.Token, "admin.token", adminauth.Admin}, {o.OperatorToken, "admin.operator_token", adminauth.Operator},
+		{o.ViewerToken, "admin.viewer_token", adminauth.Viewer}, {metricsToken, "admin.metrics_token", adminauth.Viewer},
 	} {
 		try := o.guesses.Attempt(from, t.name, []byte(given))
 		switch {
@@ -190,14 +168,14 @@ func (o *Options) authenticateToken(ctx context.Context, c *caller, given string
 		}
 	}
 	if held {
-		return &Failure{Message: "too many invalid tokens from this address; try again later", Code: "busy", status: http.StatusTooManyRequests}
+		return &adminapi.Failure{Message: "too many invalid tokens from this address; try again later", Code: "busy", Status: http.StatusTooManyRequests}
 	}
 	if o.applyLogin(ctx, c, given, o.fetchPeerLogin(ctx, c, given)) {
 		return nil
 	}
 	o.guesses.RecordFailure(o.guesses.Attempt(from, "", []byte(given)))
 	access.LogFailedLogin(o.Log, c.address(), "admin", "", "", "the token is invalid or has expired")
-	return &Failure{Message: "the token is invalid or has expired", Code: "login", status: http.StatusUnauthorized}
+	return &adminapi.Failure{Message: "the token is invalid or has expired", Code: "login", Status: http.StatusUnauthorized}
 }
 
 // checkCrossOrigin protects against cross-site request forgery. A web page can send simple requests
@@ -205,28 +183,28 @@ func (o *Options) authenticateToken(ctx context.Context, c *caller, given string
 // function therefore rejects cross-origin requests, and browser requests whose body is not JSON.
 func checkCrossOrigin(r *http.Request) error {
 	if err := http.NewCrossOriginProtection().Check(r); err != nil {
-		return &Failure{Message: "cross-origin requests are not allowed", status: http.StatusForbidden}
+		return &adminapi.Failure{Message: "cross-origin requests are not allowed", Status: http.StatusForbidden}
 	}
 	if r.Header.Get("Origin") == "" && r.Header.Get("Sec-Fetch-Site") == "" || r.ContentLength == 0 {
 		return nil
 	}
 	if kind, _, err := mime.ParseMediaType(r.Header.Get("Content-Type")); err != nil || kind != "application/json" {
-		return &Failure{Message: "browser requests must use Content-Type application/json", status: http.StatusUnsupportedMediaType}
+		return &adminapi.Failure{Message: "browser requests must use Content-Type application/json", Status: http.StatusUnsupportedMediaType}
 	}
 	return nil
 }
 
 // authMiddleware returns middleware that requires at least the given role, and records all requests
 // except GET in the audit log. The middleware does not read the body of an unauthorized request.
-func (a *api) authMiddleware(least Role) func(huma.Context, func(huma.Context)) {
+func (a *api) authMiddleware(least adminauth.Role) func(huma.Context, func(huma.Context)) {
 	return func(ctx huma.Context, next func(huma.Context)) {
 		r, w := humago.Unwrap(ctx)
 		c, err := a.authorize(r, least)
 		if err == nil && slices.Contains(r.URL.Query()["tenant"], "") {
-			err = errEmptyTenant()
+			err = adminapi.ErrEmptyTenant
 		}
 		if err != nil {
-			a.toFailure(r.Context(), err).write(w)
+			writeFailure(w, a.toFailure(r.Context(), err))
 			return
 		}
 		// Treat every body as JSON, even if a client such as curl sends another type.
@@ -240,7 +218,7 @@ func (a *api) authMiddleware(least Role) func(huma.Context, func(huma.Context)) 
 
 // authorize authenticates a request and returns its caller. It returns a *Failure unless the caller
 // has at least the given role.
-func (o *Options) authorize(r *http.Request, least Role) (*caller, error) {
+func (o *Options) authorize(r *http.Request, least adminauth.Role) (*caller, error) {
 	if err := checkCrossOrigin(r); err != nil {
 		return nil, err
 	}
@@ -248,14 +226,14 @@ func (o *Options) authorize(r *http.Request, least Role) (*caller, error) {
 	if conn, ok := r.Context().Value(connContextKey{}).(net.Conn); ok && err == nil {
 		c.isConnProtected = o.conns.markAuthenticated(conn, c)
 	}
-	if least == Anyone {
+	if least == adminauth.Anyone {
 		return &caller{method: c.method, path: c.path, remote: c.remote}, nil
 	}
 	if err == nil {
 		err = o.checkKeyRequest(c, r)
 	}
 	if err == nil && c.role < least {
-		err = &Failure{Message: "this request requires the role " + least.String() + ", but your role is " + c.role.String(), Code: "role", status: http.StatusForbidden}
+		err = &adminapi.Failure{Message: "this request requires the role " + least.String() + ", but your role is " + c.role.String(), Code: "role", Status: http.StatusForbidden}
 	}
 	return c, err
 }

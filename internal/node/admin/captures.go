@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/internal/node/configuration"
 	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 )
@@ -46,5 +47,5 @@ func (nc *NodeComponents) checkCaptures(queue string, filters []string, isConfir
 
 // unconfirmed returns the error for a change that needs a confirmation for the given reason.
 func unconfirmed(reason string) error {
-	return &Failure{Message: reason + ConfirmHint, Code: "unconfirmed", status: http.StatusConflict}
+	return &adminapi.Failure{Message: reason + adminapi.ConfirmHint, Code: "unconfirmed", Status: http.StatusConflict}
 }

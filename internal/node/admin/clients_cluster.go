@@ -16,6 +16,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/broker"
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/internal/node/membership"
 	"github.com/millrace-mq/millrace/internal/platform/clock"
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
@@ -44,12 +45,12 @@ type clientsRPCRequest struct {
 type subscriptionQuery struct{ Client, Filter, Topic string }
 
 type clientsRPCResponse struct {
-	Clients       Page[Client]
-	Batch         []byte `json:",omitempty"` // replaces Clients; see encodeClientBatch
-	Subscriptions Page[Subscription]
-	Client        *ClientDetail
-	Messages      *Page[SessionMessage] `json:",omitempty"`
-	InTenants     []string              `json:",omitempty"`
+	Clients       adminapi.Page[adminapi.Client]
+	Batch         []byte `json:",omitempty"` // replaces Clients; see EncodeClientBatch
+	Subscriptions adminapi.Page[adminapi.Subscription]
+	Client        *adminapi.ClientDetail
+	Messages      *adminapi.Page[adminapi.SessionMessage] `json:",omitempty"`
+	InTenants     []string                                `json:",omitempty"`
 	Found         bool
 	Dropped       uint64 `json:",omitempty"` // number of messages that Purge or Cancel has deleted
 	// Uncommitted means that the node could not confirm that a session's change was committed.
@@ -88,7 +89,7 @@ func (nc *NodeComponents) handleClientsRPC(ctx context.Context, q *clientsRPCReq
 	case q.Clients != nil:
 		a.Clients, err = nc.localSortedClients(ctx, q.Clients, q.After, q.Limit)
 		if q.Batch {
-			a.Batch, a.Clients = encodeClientBatch(&a.Clients), Page[Client]{}
+			a.Batch, a.Clients = adminapi.EncodeClientBatch(&a.Clients), adminapi.Page[adminapi.Client]{}
 		}
 	case s != nil:
 		a.Subscriptions, err = nc.localSubscriptions(s.Client, s.Filter, s.Topic, q.After, q.Limit)
@@ -111,7 +112,7 @@ func (nc *NodeComponents) handleClientsRPC(ctx context.Context, q *clientsRPCReq
 		dropped, found, err := nc.Broker.CancelMessage(limited, q.Client, q.Cancel)
 		a.Dropped, a.Found, a.Uncommitted = uint64(dropped), found, err != nil
 	case q.Messages:
-		a.Messages = new(Page[SessionMessage])
+		a.Messages = new(adminapi.Page[adminapi.SessionMessage])
 		*a.Messages, a.Found, err = nc.localSessionMessages(q.Client, q.After, q.Limit)
 	default:
 		a.Client = nc.localClient(q.Client)
@@ -176,7 +177,7 @@ func (nc *NodeComponents) callClientsRPC(ctx context.Context, n *catalog.Node, q
 // paginateCluster builds one page of a cluster-wide list by calling get for each node in turn. The
 // page cursors have the form NODE:CURSOR, where NODE is a node number and CURSOR is a position in
 // that node's list. Nodes that fail are listed in Page.Missing.
-func paginateCluster[T any](p *NodeComponents, after string, limit int, get func(n *catalog.Node, after string, limit int) (Page[T], error)) (page Page[T], err error) {
+func paginateCluster[T any](p *NodeComponents, after string, limit int, get func(n *catalog.Node, after string, limit int) (adminapi.Page[T], error)) (page adminapi.Page[T], err error) {
 	first, place, _ := strings.Cut(after, ":")
 	from := uint64(0)
 	if after != "" {
@@ -215,7 +216,7 @@ func paginateCluster[T any](p *NodeComponents, after string, limit int, get func
 }
 
 // findClients returns a page of the clients of all nodes, sorted by ID.
-func (nc *NodeComponents) findClients(ctx context.Context, q *ClientQuery, after string, limit int) (page Page[Client], err error) {
+func (nc *NodeComponents) findClients(ctx context.Context, q *ClientQuery, after string, limit int) (page adminapi.Page[adminapi.Client], err error) {
 	if err = q.parse(nc.Clock); err != nil {
 		return page, err
 	}
@@ -223,7 +224,7 @@ func (nc *NodeComponents) findClients(ctx context.Context, q *ClientQuery, after
 	if nc.Member != nil && q.Node == "" {
 		nodes = max(1, len(nc.Member.Nodes()))
 	}
-	return mergeClients(nodes, after, limit, func(after string, limit int) (lists [][]Client, missing []string, err error) {
+	return mergeClients(nodes, after, limit, func(after string, limit int) (lists [][]adminapi.Client, missing []string, err error) {
 		request := &clientsRPCRequest{Clients: q, After: after, Limit: limit, Batch: nc.Member != nil}
 		for loading := true; loading; {
 			var responses []nodeResponse[clientsRPCResponse]
@@ -231,7 +232,7 @@ func (nc *NodeComponents) findClients(ctx context.Context, q *ClientQuery, after
 			lists, loading = nil, false
 			for _, r := range responses {
 				if r.value.Batch != nil {
-					if r.value.Clients, err = DecodeClientBatch(r.value.Batch); err != nil {
+					if r.value.Clients, err = adminapi.DecodeClientBatch(r.value.Batch); err != nil {
 						return nil, nil, fmt.Errorf("node %s: %w", r.node, err)
 					}
 				}
@@ -248,9 +249,9 @@ const minClientShare = 256
 // mergeClients builds a page from the sorted lists that fetch returns, one for each node. It first
 // requests a little more than each node's share. If the clients are spread unevenly, a second
 // request fills the page, unless it might have to wait for an unresponsive node again.
-func mergeClients(nodes int, after string, limit int, fetch func(after string, limit int) (lists [][]Client, missing []string, err error)) (Page[Client], error) {
+func mergeClients(nodes int, after string, limit int, fetch func(after string, limit int) (lists [][]adminapi.Client, missing []string, err error)) (adminapi.Page[adminapi.Client], error) {
 	want := limit + 1 // the extra client shows that there is a next page
-	page := Page[Client]{Items: make([]Client, 0, want)}
+	page := adminapi.Page[adminapi.Client]{Items: make([]adminapi.Client, 0, want)}
 	for share := min(want, max(minClientShare, want/nodes*7/6)); ; share = want - len(page.Items) {
 		lists, missing, err := fetch(after, share)
 		page.Missing = missing
@@ -274,15 +275,15 @@ func mergeClients(nodes int, after string, limit int, fetch func(after string, l
 // appendMerged appends the clients of sorted lists in order, and reports whether more may follow.
 // It stops when the result has want clients. It also stops at the end of a list with share clients,
 // because that node's next client is unknown.
-func appendMerged(merged []Client, lists [][]Client, share, want int) (_ []Client, more bool) {
+func appendMerged(merged []adminapi.Client, lists [][]adminapi.Client, share, want int) (_ []adminapi.Client, more bool) {
 	read := make([]int, len(lists))
 	for len(merged) < want && !slices.Contains(read, share) {
-		var first *Client
+		var first *adminapi.Client
 		for i, list := range lists {
 			if read[i] == len(list) {
 				continue
 			}
-			if c := &list[read[i]]; first == nil || c.ID < first.ID || c.ID == first.ID && c.supersedes(first) {
+			if c := &list[read[i]]; first == nil || c.ID < first.ID || c.ID == first.ID && supersedes(c, first) {
 				first = c
 			}
 		}
@@ -306,38 +307,38 @@ type refusalQuery struct {
 	Limit   int
 }
 
-func (nc *NodeComponents) handleRefusalsRPC(_ context.Context, q *refusalQuery) (*[]Refusal, error) {
+func (nc *NodeComponents) handleRefusalsRPC(_ context.Context, q *refusalQuery) (*[]adminapi.Refusal, error) {
 	return new(nc.localRefusals(q.Client, q.Address, q.Limit)), nil
 }
 
 // findRefusals returns the newest refusals of the named node, or of all nodes if node is empty.
-func (nc *NodeComponents) findRefusals(ctx context.Context, node string, q *refusalQuery) (page Page[Refusal], err error) {
+func (nc *NodeComponents) findRefusals(ctx context.Context, node string, q *refusalQuery) (page adminapi.Page[adminapi.Refusal], err error) {
 	responses, missing, err := callNodes(ctx, nc, peerCall{method: "Refusals", node: node}, q, nc.handleRefusalsRPC)
-	all := []Refusal{}
+	all := []adminapi.Refusal{}
 	for _, r := range responses {
 		all = append(all, *r.value...)
 	}
-	slices.SortStableFunc(all, func(a, b Refusal) int { return cmp.Compare(b.Last, a.Last) })
-	return Page[Refusal]{Items: all[:min(len(all), q.Limit)], Missing: missing}, err
+	slices.SortStableFunc(all, func(a, b adminapi.Refusal) int { return cmp.Compare(b.Last, a.Last) })
+	return adminapi.Page[adminapi.Refusal]{Items: all[:min(len(all), q.Limit)], Missing: missing}, err
 }
 
-func (nc *NodeComponents) findSubscriptions(ctx context.Context, q *subscriptionQuery, after string, limit int) (Page[Subscription], error) {
+func (nc *NodeComponents) findSubscriptions(ctx context.Context, q *subscriptionQuery, after string, limit int) (adminapi.Page[adminapi.Subscription], error) {
 	if nc.Member == nil {
 		if err := nc.Broker.Shards.AwaitLoaded(ctx); err != nil {
-			return Page[Subscription]{}, err
+			return adminapi.Page[adminapi.Subscription]{}, err
 		}
 		return nc.localSubscriptions(q.Client, q.Filter, q.Topic, after, limit)
 	}
 	// A page does not visit all nodes, so first find out which shards each of them serves.
 	owners, missing, err := nc.callOwners(ctx, "", &clientsRPCRequest{Client: q.Client})
 	if err != nil {
-		return Page[Subscription]{}, err
+		return adminapi.Page[adminapi.Subscription]{}, err
 	}
 	served, moved := map[string]uint64{}, uint64(0)
 	for _, r := range owners {
 		served[r.node] = r.value.Shards
 	}
-	page, err := paginateCluster(nc, after, limit, func(n *catalog.Node, after string, limit int) (page Page[Subscription], err error) {
+	page, err := paginateCluster(nc, after, limit, func(n *catalog.Node, after string, limit int) (page adminapi.Page[adminapi.Subscription], err error) {
 		if slices.Contains(missing, n.Name) {
 			return page, errNodeUnreachable
 		}
@@ -375,9 +376,9 @@ func (nc *NodeComponents) disconnectClient(ctx context.Context, id string, ends 
 func (q *clientsRPCRequest) changeOutcome(responses []nodeResponse[clientsRPCResponse], missing []string) (found bool, err error) {
 	for _, r := range responses {
 		if r.value.Uncommitted {
-			return false, &Failure{
+			return false, &adminapi.Failure{
 				Message: fmt.Sprintf("node %s could not confirm that the change to session %q was stored; check \"millrace cluster status\" and repeat the request", r.node, q.Client),
-				Code:    "unknown", Missing: missing, status: http.StatusServiceUnavailable,
+				Code:    "unknown", Missing: missing, Status: http.StatusServiceUnavailable,
 			}
 		}
 		found = found || r.value.Found
@@ -385,8 +386,8 @@ func (q *clientsRPCRequest) changeOutcome(responses []nodeResponse[clientsRPCRes
 	if len(missing) == 0 || found && (!q.Ends && !q.Purge && q.Cancel == "" || q.uncoveredShards(responses) == 0) {
 		return found, nil
 	}
-	return false, &Failure{
+	return false, &adminapi.Failure{
 		Message: fmt.Sprintf("%v: %s; client %q may still exist there, so repeat the request", errNodeUnreachable, strings.Join(missing, ", "), q.Client),
-		Code:    "unavailable", Missing: missing, status: http.StatusServiceUnavailable,
+		Code:    "unavailable", Missing: missing, Status: http.StatusServiceUnavailable,
 	}
 }

@@ -5,6 +5,8 @@ import (
 	"reflect"
 	"slices"
 	"testing"
+
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 )
 
 // Pages are full and in order however the clients are spread. With an even spread, the nodes return
@@ -26,11 +28,11 @@ func TestMergedClientPages(t *testing.T) {
 			ids = append(ids, fmt.Sprintf("c%04d", i))
 		}
 		fetched := 0
-		fetch := func(after string, limit int) ([][]Client, []string, error) {
-			lists := make([][]Client, 3)
+		fetch := func(after string, limit int) ([][]adminapi.Client, []string, error) {
+			lists := make([][]adminapi.Client, 3)
 			for i, id := range ids {
 				if n := c.nodeOf(i); id > after && len(lists[n]) < limit {
-					lists[n] = append(lists[n], Client{ID: id})
+					lists[n] = append(lists[n], adminapi.Client{ID: id})
 					fetched++
 				}
 			}
@@ -54,7 +56,7 @@ func TestMergedClientPages(t *testing.T) {
 
 // A batch preserves every field of Client, and a truncated batch is rejected.
 func TestClientBatchRoundTrip(t *testing.T) {
-	want := Page[Client]{Items: make([]Client, 2), Next: "next", Missing: []string{"n2"}}
+	want := adminapi.Page[adminapi.Client]{Items: make([]adminapi.Client, 2), Next: "next", Missing: []string{"n2"}}
 	client := reflect.ValueOf(&want.Items[0]).Elem()
 	for i := range client.NumField() {
 		switch f := client.Field(i); f.Kind() {
@@ -66,12 +68,12 @@ func TestClientBatchRoundTrip(t *testing.T) {
 			f.Set(reflect.ValueOf(1000 + i).Convert(f.Type()))
 		}
 	}
-	b := encodeClientBatch(&want)
-	if got, err := DecodeClientBatch(b); err != nil || !reflect.DeepEqual(got, want) {
+	b := adminapi.EncodeClientBatch(&want)
+	if got, err := adminapi.DecodeClientBatch(b); err != nil || !reflect.DeepEqual(got, want) {
 		t.Errorf("got %+v, %v; want %+v", got, err, want)
 	}
 	for n := range b {
-		if _, err := DecodeClientBatch(b[:n]); err == nil {
+		if _, err := adminapi.DecodeClientBatch(b[:n]); err == nil {
 			t.Errorf("accepted %d of %d bytes", n, len(b))
 		}
 	}
@@ -80,10 +82,10 @@ func TestClientBatchRoundTrip(t *testing.T) {
 // If several nodes list a client, its connection comes first, then its session, then the newest
 // disconnect.
 func TestMergePrefersTheCurrentState(t *testing.T) {
-	order := []Client{{Connected: true, Since: "2"}, {Connected: true, Since: "1"}, {SessionExpiry: 60, Since: "3"}, {Since: "5"}, {Since: "4"}}
+	order := []adminapi.Client{{Connected: true, Since: "2"}, {Connected: true, Since: "1"}, {SessionExpiry: 60, Since: "3"}, {Since: "5"}, {Since: "4"}}
 	for i, better := range order {
 		for _, worse := range order[i+1:] {
-			for _, lists := range [][][]Client{{{better}, {worse}}, {{worse}, {better}}} {
+			for _, lists := range [][][]adminapi.Client{{{better}, {worse}}, {{worse}, {better}}} {
 				if got, _ := appendMerged(nil, lists, 2, 2); len(got) != 1 || got[0] != better {
 					t.Errorf("%+v were merged to %+v", lists, got)
 				}

@@ -4,21 +4,14 @@ import (
 	"cmp"
 	"context"
 	"slices"
+
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 )
 
-// EndedConnection describes a past connection of a client.
-type EndedConnection struct {
-	Since   string `json:"since" format:"date-time" doc:"Time when the client connected."`
-	Until   string `json:"until" format:"date-time" doc:"Time when the connection ended."`
-	Reason  string `json:"reason" example:"keep alive timeout" doc:"Cause of the disconnect. See docs/operations/managing-clients.md for the values."`
-	Address string `json:"address,omitempty" doc:"Remote address and port. Omitted if unknown."`
-	Node    string `json:"node,omitempty" doc:"Node that served the connection. Only set in a cluster."`
-}
-
-func (nc *NodeComponents) localConnections(_ context.Context, in *ClientParams) (*[]EndedConnection, error) {
-	all := []EndedConnection{}
+func (nc *NodeComponents) localConnections(_ context.Context, in *ClientParams) (*[]adminapi.EndedConnection, error) {
+	all := []adminapi.EndedConnection{}
 	for _, c := range nc.Broker.Directory.RecentConnections(in.Client) {
-		one := EndedConnection{Since: nc.date(c.Since), Until: nc.date(c.At), Reason: c.Cause.String(), Node: nc.clusterNodeName()}
+		one := adminapi.EndedConnection{Since: nc.date(c.Since), Until: nc.date(c.At), Reason: c.Cause.String(), Node: nc.clusterNodeName()}
 		if at := c.Address(); at.IsValid() {
 			one.Address = at.String()
 		}
@@ -27,12 +20,12 @@ func (nc *NodeComponents) localConnections(_ context.Context, in *ClientParams) 
 	return &all, nil
 }
 
-func (a *api) connections(ctx context.Context, in *ClientParams) (Page[EndedConnection], error) {
+func (a *api) connections(ctx context.Context, in *ClientParams) (adminapi.Page[adminapi.EndedConnection], error) {
 	responses, missing, err := callNodes(ctx, &a.NodeComponents, peerCall{method: "Connections"}, in, a.localConnections)
-	page := Page[EndedConnection]{Items: []EndedConnection{}, Missing: missing}
+	page := adminapi.Page[adminapi.EndedConnection]{Items: []adminapi.EndedConnection{}, Missing: missing}
 	for _, r := range responses {
 		page.Items = append(page.Items, *r.value...)
 	}
-	slices.SortStableFunc(page.Items, func(x, y EndedConnection) int { return cmp.Compare(y.Until, x.Until) })
+	slices.SortStableFunc(page.Items, func(x, y adminapi.EndedConnection) int { return cmp.Compare(y.Until, x.Until) })
 	return page, err
 }

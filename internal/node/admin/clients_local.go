@@ -14,6 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/insight"
 
 	"github.com/millrace-mq/millrace/internal/broker"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/internal/platform/fairshare"
 	"github.com/millrace-mq/millrace/internal/platform/logging"
 	"github.com/millrace-mq/millrace/mqtt"
@@ -27,9 +28,9 @@ const maxDetailItems = 100
 
 // localSortedClients returns a page of this node's clients, sorted by ID. The page starts after the
 // given ID and has at most the given number of clients.
-func (nc *NodeComponents) localSortedClients(ctx context.Context, q *ClientQuery, after string, limit int) (page Page[Client], err error) {
+func (nc *NodeComponents) localSortedClients(ctx context.Context, q *ClientQuery, after string, limit int) (page adminapi.Page[adminapi.Client], err error) {
 	list, err := nc.Broker.Directory.SortedClients(ctx, q.forBroker(), after, limit)
-	page.Items = make([]Client, 0, len(list))
+	page.Items = make([]adminapi.Client, 0, len(list))
 	for i := range list {
 		page.Items = append(page.Items, nc.describeClient(&list[i]))
 	}
@@ -46,8 +47,8 @@ func (q *ClientQuery) forBroker() *broker.ClientQuery {
 	return look
 }
 
-func (nc *NodeComponents) describeClient(i *broker.ClientInfo) Client {
-	a := Client{
+func (nc *NodeComponents) describeClient(i *broker.ClientInfo) adminapi.Client {
+	a := adminapi.Client{
 		ID: i.ID, Connected: i.Connected, User: logging.Masked(i.User), Listener: i.Listener, Reason: i.Reason, KeepAlive: int(i.KeepAlive),
 		SessionExpiry: i.Expiry, Subscriptions: i.Subscriptions, InFlight: i.InFlight, Waiting: i.Waiting,
 	}
@@ -80,28 +81,28 @@ func protocolName(v mqtt.Version) string {
 }
 
 // localClient returns the details of a client on this node, or nil if there is no such client.
-func (nc *NodeComponents) localClient(id string) *ClientDetail {
+func (nc *NodeComponents) localClient(id string) *adminapi.ClientDetail {
 	d := nc.Broker.Directory.Client(id, maxDetailItems)
 	if d == nil {
 		return nil
 	}
-	a := &ClientDetail{
+	a := &adminapi.ClientDetail{
 		Client: nc.describeClient(&d.ClientInfo), WaitingBytes: d.WaitingBytes, MaxInFlight: d.Window, MaxWaiting: d.MaxWaiting, Filters: describeSubscriptions(d.Subscriptions),
-		Messages: []ClientMessage{}, Refusals: nc.localRefusals(id, netip.Addr{}, maxDetailItems),
+		Messages: []adminapi.ClientMessage{}, Refusals: nc.localRefusals(id, netip.Addr{}, maxDetailItems),
 	}
 	a.Quotas, a.Throttled = d.Quota.Quotas, d.Quota.Throttled
 	if d.Unacknowledged != 0 {
 		a.UnacknowledgedSince = nc.date(d.Unacknowledged)
 	}
 	if w := d.Will; w != nil {
-		a.Will = &ClientMessage{Topic: string(w.Topic), QoS: int(w.QoS), Bytes: len(w.Topic) + len(w.Payload)}
+		a.Will = &adminapi.ClientMessage{Topic: string(w.Topic), QoS: int(w.QoS), Bytes: len(w.Topic) + len(w.Payload)}
 	}
 	for _, m := range d.Messages {
 		state := "in_flight"
 		if m.PacketID == 0 {
 			state = "waiting"
 		}
-		one := ClientMessage{State: state, Topic: m.Topic, QoS: int(m.QoS), Bytes: m.Bytes, PacketID: int(m.PacketID)}
+		one := adminapi.ClientMessage{State: state, Topic: m.Topic, QoS: int(m.QoS), Bytes: m.Bytes, PacketID: int(m.PacketID)}
 		if m.Published != 0 {
 			one.Published = nc.date(m.Published)
 		}
@@ -110,7 +111,7 @@ func (nc *NodeComponents) localClient(id string) *ClientDetail {
 	return a
 }
 
-func (nc *NodeComponents) localSubscriptions(client, filter, name, after string, limit int) (page Page[Subscription], err error) {
+func (nc *NodeComponents) localSubscriptions(client, filter, name, after string, limit int) (page adminapi.Page[adminapi.Subscription], err error) {
 	from, err := parseCursor(after)
 	if err != nil {
 		return page, err
@@ -120,11 +121,11 @@ func (nc *NodeComponents) localSubscriptions(client, filter, name, after string,
 	return page, nil
 }
 
-func describeSubscriptions(list []broker.SubscriptionInfo) []Subscription {
-	all := make([]Subscription, len(list))
+func describeSubscriptions(list []broker.SubscriptionInfo) []adminapi.Subscription {
+	all := make([]adminapi.Subscription, len(list))
 	for i, s := range list {
 		group, _, _, _ := topic.ParseShared(s.Filter) // validated on subscribe
-		all[i] = Subscription{
+		all[i] = adminapi.Subscription{
 			Client: s.Client, Filter: s.Filter, Group: group, QoS: int(s.QoS), NoLocal: s.NoLocal,
 			RetainAsPublished: s.RetainAsPublished, RetainHandling: int(s.RetainHandling), Identifier: s.ID,
 		}
@@ -132,14 +133,14 @@ func describeSubscriptions(list []broker.SubscriptionInfo) []Subscription {
 	return all
 }
 
-func (nc *NodeComponents) localRefusals(client string, from netip.Addr, limit int) []Refusal {
+func (nc *NodeComponents) localRefusals(client string, from netip.Addr, limit int) []adminapi.Refusal {
 	if from.IsValid() {
 		// The broker records IPv6 refusals by /64 prefix, so convert the address in the same way.
 		from = fairshare.Origin(net.TCPAddrFromAddrPort(netip.AddrPortFrom(from, 0)))
 	}
-	all := []Refusal{}
+	all := []adminapi.Refusal{}
 	for _, r := range nc.Broker.Refusals().List(client, from, limit) {
-		a := Refusal{
+		a := adminapi.Refusal{
 			Client: r.Client, What: r.What, Code: int(r.Code), Reason: r.Code.String(), About: r.About, Detail: r.Why,
 			Times: r.Times, First: nc.date(r.First), Last: nc.date(r.Last), Node: nc.clusterNodeName(),
 		}

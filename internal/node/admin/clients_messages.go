@@ -6,35 +6,23 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/internal/broker"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/store/feature"
 )
 
-// SessionMessage is a message that a client has not acknowledged yet.
-type SessionMessage struct {
-	ID            string      `json:"id" doc:"Identifies the message within its session."`
-	State         string      `json:"state" enum:"waiting,in_flight" doc:"Only a waiting message can be canceled. One that is in flight has been sent."`
-	Topic         string      `json:"topic"`
-	QoS           int         `json:"qos"`
-	Expires       string      `json:"expires,omitempty" format:"date-time"`
-	DeliveryID    string      `json:"delivery_id,omitempty" doc:"Set if the publisher has asked for this client's delivery events."`
-	Payload       *string     `json:"payload,omitempty" doc:"Payload as text. If it is not valid UTF-8, payload_base64 is set instead."`
-	PayloadBase64 []byte      `json:"payload_base64,omitempty"`
-	Properties    *Properties `json:"properties,omitempty"`
-}
-
-func (nc *NodeComponents) localSessionMessages(client, after string, limit int) (page Page[SessionMessage], found bool, err error) {
+func (nc *NodeComponents) localSessionMessages(client, after string, limit int) (page adminapi.Page[adminapi.SessionMessage], found bool, err error) {
 	list, hasMore, found, err := nc.Broker.ListWaiting(client, &broker.WaitingQuery{After: after, Limit: limit, MaxBytes: pageBytes})
-	page.Items = make([]SessionMessage, len(list))
+	page.Items = make([]adminapi.SessionMessage, len(list))
 	for i, m := range list {
-		item := SessionMessage{
+		item := adminapi.SessionMessage{
 			ID: m.Name, State: "waiting", Topic: string(m.Topic), QoS: int(m.QoS), Expires: nc.optionalDate(m.Expires), DeliveryID: m.DeliveryID,
 			Properties: PropertiesIn(message.AppendWithoutPath(nil, m.Props)),
 		}
 		if m.IsSent {
 			item.State = "in_flight"
 		}
-		item.Payload, item.PayloadBase64 = PayloadOf(m.Payload)
+		item.Payload, item.PayloadBase64 = adminapi.PayloadOf(m.Payload)
 		if page.Items[i] = item; hasMore {
 			page.Next = m.Name
 		}
@@ -63,7 +51,7 @@ func (a *api) callSessionOwner(ctx context.Context, q *clientsRPCRequest) (*clie
 func (a *api) listSessionMessages(ctx context.Context, in *struct {
 	ClientParams
 	Paging
-}) (page Page[SessionMessage], err error) {
+}) (page adminapi.Page[adminapi.SessionMessage], err error) {
 	owner, err := a.callSessionOwner(ctx, &clientsRPCRequest{Client: in.Client, Messages: true, After: in.After, Limit: in.Limit})
 	if err != nil {
 		return page, err

@@ -7,83 +7,31 @@ import (
 	"sync"
 
 	"github.com/millrace-mq/millrace/internal/cluster/replicas"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
+	"github.com/millrace-mq/millrace/internal/node/adminauth"
 	"github.com/millrace-mq/millrace/internal/node/monitor"
 )
 
-// Cluster describes the cluster as seen by the responding node.
-type Cluster struct {
-	ID string `json:"id"`
-	// Node is the number of the responding node.
-	Node uint64 `json:"node"`
-	// Leaderless is the number of partitions with no known leader. Publishes to these partitions
-	// block.
-	Leaderless int              `json:"leaderless"`
-	Nodes      []ClusterNode    `json:"nodes"`
-	Standbys   []ClusterStandby `json:"standbys,omitempty"`
-	// FeatureLevel is the feature level of the cluster. It rises when all nodes support a higher
-	// level.
-	FeatureLevel      int                      `json:"feature_level"`
-	ReplicationFactor int                      `json:"replication_factor" doc:"Replication factor in effect: the highest cluster.replication_factor of any node."`
-	WithoutQuorum     int                      `json:"groups_without_quorum" doc:"Number of Raft groups that have had no leader or no quorum for about three seconds."`
-	Tolerance         *replicas.FaultTolerance `json:"fault_tolerance,omitempty" doc:"Additional failures that the cluster can tolerate in its current state. Computed only if the request sets the 'fault_tolerance' parameter."`
-	ToleranceError    string                   `json:"fault_tolerance_error,omitempty" doc:"Reason why the 'fault_tolerance' field could not be computed."`
-	Moves             replicas.PendingMoves    `json:"pending_moves,omitzero" doc:"Moves that have not finished. Computed together with the 'fault_tolerance' field."`
-}
-
-// ClusterNode is a node of a cluster.
-type ClusterNode struct {
-	Number  uint64 `json:"number"`
-	Name    string `json:"name"`
-	Address string `json:"address"`
-	Zone    string `json:"zone,omitempty"`
-	// Up reports whether the responding node has a link to the node described here.
-	Up bool `json:"up"`
-	// Replicas is the number of partition replicas on the node, and Leads is the number of
-	// partitions that the node leads.
-	Replicas int `json:"replicas"`
-	Leads    int `json:"leads"`
-	// Drained reports whether the node is excluded from leadership.
-	Drained bool `json:"drained,omitempty"`
-	// DiskLow reports whether the node's free disk space is below storage.min_free. Lagging reports
-	// whether the node's replicas have fallen behind their leaders.
-	DiskLow bool `json:"disk_low,omitempty"`
-	Lagging bool `json:"lagging,omitempty"`
-	// DiskSlow reports whether the node avoids leading partitions because its disk is very slow.
-	DiskSlow   bool `json:"disk_slow,omitempty"`
-	NotServing bool `json:"not_serving,omitempty" doc:"Whether the node is starting or stopping, and is therefore handed no sessions."`
-	// OutOfSync is the number of the node's replicas that are out of sync, and Lag is the lag of
-	// the slowest one in milliseconds. Both cover only partitions that the responding node leads.
-	OutOfSync int   `json:"out_of_sync"`
-	Lag       int64 `json:"lag_ms"`
-	// RoundTrip is the round-trip time to the node in milliseconds. It is 0 for the responding
-	// node.
-	RoundTrip float64 `json:"round_trip_ms"`
-	// LinkSlow reports whether the round trip to the node exceeds cluster.failure_timeout.
-	LinkSlow bool `json:"link_slow,omitempty"`
-	// SupportedLevel is the highest feature level that the node is known to support.
-	SupportedLevel int `json:"supported_feature_level"`
-}
-
 func (a *api) registerClusterEndpoints() {
 	const c = prefix + "cluster"
-	registerJSON(a, endpoint{request: "GET " + c, role: Viewer, summary: "Get the cluster's nodes with their replica and leader counts, as seen by this node"}, a.cluster)
-	registerJSON(a, endpoint{request: "GET " + c + "/moves", role: Viewer, summary: "Get the number of pending leader transfers and replica moves"}, a.moves)
+	registerJSON(a, endpoint{request: "GET " + c, role: adminauth.Viewer, summary: "Get the cluster's nodes with their replica and leader counts, as seen by this node"}, a.cluster)
+	registerJSON(a, endpoint{request: "GET " + c + "/moves", role: adminauth.Viewer, summary: "Get the number of pending leader transfers and replica moves"}, a.moves)
 	registerJSON(a, endpoint{
-		request: "GET " + c + "/check", role: Operator, summary: "Check that the replicas of queues and sessions are identical by comparing their logs byte by byte", timeout: longTimeout,
+		request: "GET " + c + "/check", role: adminauth.Operator, summary: "Check that the replicas of queues and sessions are identical by comparing their logs byte by byte", timeout: longTimeout,
 	}, a.compareReplicas)
 	registerJSON(a, endpoint{
-		request: "GET " + c + "/check/retained", role: Operator, summary: "Compare retained messages across all nodes and list the topics that differ", timeout: longTimeout,
+		request: "GET " + c + "/check/retained", role: adminauth.Operator, summary: "Compare retained messages across all nodes and list the topics that differ", timeout: longTimeout,
 	}, a.compareRetained)
-	registerAction(a, endpoint{request: "POST " + c + "/rebalance", role: Admin, summary: "Rebalance replicas and leaders across nodes; poll `/api/v1/cluster/moves` for progress"}, a.rebalance)
-	registerAction(a, endpoint{request: "POST " + c + "/transfer", role: Admin, summary: "Transfer leadership of one partition, or of all partitions that a node leads. The transfer lasts until the next rebalance"}, a.transfer)
-	registerAction(a, endpoint{request: "PUT " + c + "/nodes/{node}/drain", role: Admin, summary: "Drain a node: move its leaderships away and assign it no new replicas"}, a.drain)
-	registerAction(a, endpoint{request: "DELETE " + c + "/nodes/{node}/drain", role: Admin, summary: "Undrain a node"}, a.undrain)
+	registerAction(a, endpoint{request: "POST " + c + "/rebalance", role: adminauth.Admin, summary: "Rebalance replicas and leaders across nodes; poll `/api/v1/cluster/moves` for progress"}, a.rebalance)
+	registerAction(a, endpoint{request: "POST " + c + "/transfer", role: adminauth.Admin, summary: "Transfer leadership of one partition, or of all partitions that a node leads. The transfer lasts until the next rebalance"}, a.transfer)
+	registerAction(a, endpoint{request: "PUT " + c + "/nodes/{node}/drain", role: adminauth.Admin, summary: "Drain a node: move its leaderships away and assign it no new replicas"}, a.drain)
+	registerAction(a, endpoint{request: "DELETE " + c + "/nodes/{node}/drain", role: adminauth.Admin, summary: "Undrain a node"}, a.undrain)
 	registerAction(a, endpoint{
-		request: "DELETE " + c + "/nodes/{node}", role: Admin, summary: "Remove a node from the cluster and wait until its replicas have moved. Use the `heir` parameter to name the preferred node to take over these replicas", timeout: longTimeout,
+		request: "DELETE " + c + "/nodes/{node}", role: adminauth.Admin, summary: "Remove a node from the cluster and wait until its replicas have moved. Use the `heir` parameter to name the preferred node to take over these replicas", timeout: longTimeout,
 	}, a.removeNode)
-	registerAction(a, endpoint{request: "DELETE " + c + "/standbys/{standby}", role: Admin, summary: "Remove a standby, which then gets no more data"}, a.removeStandby)
+	registerAction(a, endpoint{request: "DELETE " + c + "/standbys/{standby}", role: adminauth.Admin, summary: "Remove a standby, which then gets no more data"}, a.removeStandby)
 	registerJSON(a, endpoint{
-		request: "POST " + c + "/repair", role: Admin, summary: "List the Raft groups that have no quorum because the given nodes are lost. If `apply` is set, also remove those nodes and rebuild these groups, which can lose data", timeout: longTimeout,
+		request: "POST " + c + "/repair", role: adminauth.Admin, summary: "List the Raft groups that have no quorum because the given nodes are lost. If `apply` is set, also remove those nodes and rebuild these groups, which can lose data", timeout: longTimeout,
 	}, a.repairCluster)
 }
 
@@ -91,11 +39,11 @@ var errNotClustered = NotFound("the node is not in a cluster: cluster.address is
 
 func (a *api) cluster(_ context.Context, in *struct {
 	Tolerance bool `query:"fault_tolerance" doc:"Also compute the fault tolerance. This queries all nodes and takes up to two seconds."`
-}) (out Cluster, err error) {
+}) (out adminapi.Cluster, err error) {
 	if a.Member == nil {
 		return out, errNotClustered
 	}
-	out = Cluster{ID: a.Member.ID().Cluster, Node: a.Member.ID().Node, FeatureLevel: int(a.Replicas.Level()), Standbys: describeStandbys(a.Standbys)}
+	out = adminapi.Cluster{ID: a.Member.ID().Cluster, Node: a.Member.ID().Node, FeatureLevel: int(a.Replicas.Level()), Standbys: describeStandbys(a.Standbys)}
 	loads, drained, distances := a.Replicas.NodeLoads(), a.Replicas.Drained(), a.Replicas.RoundTrips()
 	following, leaderless := a.Replicas.FollowerLags()
 	table := a.Replicas.Table()
@@ -113,7 +61,7 @@ func (a *api) cluster(_ context.Context, in *struct {
 	for _, n := range table.Nodes {
 		diskLow, lagging := a.Replicas.NodeHealth(n.Number)
 		l, f := loads[n.Number], following[n.Number]
-		out.Nodes = append(out.Nodes, ClusterNode{
+		out.Nodes = append(out.Nodes, adminapi.ClusterNode{
 			Number: n.Number, Name: n.Name, Address: n.Address, Up: a.Member.Mesh().Up(n.Number), Replicas: l.Replicas, Leads: l.Leads,
 			Drained: slices.Contains(drained, n.Number), OutOfSync: f.OutOfSync, Lag: f.LagTime.Milliseconds(), RoundTrip: monitor.Milliseconds(distances[n.Number].RoundTrip),
 			SupportedLevel: max(out.FeatureLevel, int(a.Replicas.SupportedLevel(n.Number))),
@@ -134,7 +82,7 @@ func (a *api) moves(context.Context, *struct{}) (out replicas.PendingMoves, err 
 func (a *api) compareReplicas(ctx context.Context, in *struct {
 	After string   `query:"after" doc:"Pagination cursor: the value of 'next' in the previous page."`
 	Since []string `query:"since" doc:"Positions where an earlier check stopped: pass the 'place' value that it returned for each Raft log. Only the log entries after these positions are compared."`
-}) (page Page[replicas.ReplicaComparison], err error) {
+}) (page adminapi.Page[replicas.ReplicaComparison], err error) {
 	if a.Member == nil {
 		return page, errNotClustered
 	}
@@ -191,19 +139,7 @@ func (a *api) removeNode(ctx context.Context, in *struct {
 	return a.Member.Remove(ctx, in.Node, in.Heir)
 }
 
-// RepairRequest is the body of a quorum repair request.
-type RepairRequest struct {
-	Nodes []uint64 `json:"nodes,omitempty" doc:"Numbers of the nodes that are lost permanently."`
-	Apply bool     `json:"apply,omitempty" doc:"Carry out the repair. By default, nothing is changed."`
-}
-
-// RepairResult is the plan or the result of a quorum repair.
-type RepairResult struct {
-	Applied bool                   `json:"applied" doc:"Whether the repair was carried out."`
-	Groups  []replicas.GroupRepair `json:"groups" doc:"Raft groups that the repair rebuilt, or would rebuild if 'apply' were set."`
-}
-
-func (a *api) repairCluster(ctx context.Context, in *struct{ Body RepairRequest }) (out RepairResult, err error) {
+func (a *api) repairCluster(ctx context.Context, in *struct{ Body adminapi.RepairRequest }) (out adminapi.RepairResult, err error) {
 	run := a.Replicas.PlanRepair
 	out.Applied = in.Body.Apply
 	if out.Applied {

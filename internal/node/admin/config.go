@@ -16,6 +16,8 @@ import (
 	"github.com/millrace-mq/millrace/internal/access"
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/config"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
+	"github.com/millrace-mq/millrace/internal/node/adminauth"
 	"github.com/millrace-mq/millrace/internal/node/configuration"
 	"github.com/millrace-mq/millrace/internal/platform/secrets"
 )
@@ -28,153 +30,53 @@ type Configurator interface {
 	// ReadOwn loads the node's own configuration again, without applying it.
 	ReadOwn() (*configuration.Own, error)
 	// Check validates cluster settings on this node.
-	Check(config.Document) (ConfigCheck, error)
+	Check(config.Document) (adminapi.ConfigCheck, error)
 	// Apply returns when this node has tried to put its copy into effect. If rereads is true, it
 	// also reads the secrets and files of a version that is already in effect.
 	Apply(rereads bool)
-	Status() *ConfigStatus
+	Status() *adminapi.ConfigStatus
 }
-
-// ConfigCheck is the result of validating cluster settings on one node.
-type ConfigCheck struct {
-	Error  string
-	Excess int            // queued messages of sessions beyond the new limits
-	Config *config.Config `json:"-"` // the node's settings after the change
-}
-
-// ConfigStatus describes the settings of one node.
-type ConfigStatus struct {
-	Node            string            `json:"node"`
-	Version         uint64            `json:"version" doc:"Version of the cluster settings that is in effect."`
-	RestartRequired []string          `json:"restart_required,omitempty" doc:"Changed settings that keep their old value until the node restarts."`
-	Unapplied       []string          `json:"unapplied,omitempty" doc:"Cluster settings that were edited in the node's own configuration, and are not in effect."`
-	Invalid         string            `json:"invalid,omitempty" doc:"Errors in those settings."`
-	ReloadError     string            `json:"reload_error,omitempty" doc:"Reason why the last reload has failed."`
-	Unavailable     map[string]string `json:"unavailable,omitempty" doc:"Features that lack a secret or file on this node, each with the error."`
-	Error           string            `json:"error,omitempty" doc:"Reason why the current version is not in effect."`
-
-	Settings []config.Setting `json:"-"`
-}
-
-// ConfigChange is a request to change the cluster settings. At most one of Settings, Own and
-// Rollback replaces them all. Unset, Set and Lists apply afterwards.
-type ConfigChange struct {
-	Version      *uint64             `json:"version,omitempty" doc:"Version that the change is based on. The request fails if that is not the current one."`
-	Settings     map[string]any      `json:"settings,omitzero" doc:"All cluster settings, by key. An entry, such as quotas.NAME, has the value {}. A masked secret keeps its current value."`
-	Own          bool                `json:"own,omitempty" doc:"Whether to take all cluster settings from the configuration of the node that receives the request."`
-	Rollback     *uint64             `json:"rollback,omitempty" doc:"Earlier version whose settings to restore."`
-	Unset        []string            `json:"unset,omitempty" doc:"Keys of settings to reset to their defaults, or of entries to remove."`
-	Set          map[string]string   `json:"set,omitempty" doc:"Values by key, in the syntax of the flag --set."`
-	Lists        map[string][]string `json:"lists,omitempty" doc:"Items of list settings by key. They may contain commas. A masked secret keeps its current value."`
-	Users        *string             `json:"users,omitempty" doc:"Content of the file that access.users names. Required if that name changes."`
-	Rules        *string             `json:"rules,omitempty" doc:"Content of the file that access.rules names. Required if that name changes."`
-	RunWithout   []string            `json:"run_without,omitempty" doc:"Protections that 'settings' or 'own' omits on purpose, as in node.run_without. With 'own', the node's list also counts."`
-	DryRun       bool                `json:"dry_run,omitempty" doc:"Whether to validate and preview the change without applying it."`
-	Confirm      bool                `json:"confirm,omitempty" doc:"Whether to apply the change even if it has risks or losses."`
-	ConfirmRisks bool                `json:"confirm_risks,omitempty" doc:"Whether to apply the change even if it has risks. It still fails if it has losses."`
-	Comment      string              `json:"comment,omitempty" doc:"Note for the history, up to 200 bytes."`
-}
-
-// ConfigResult is the preview or the result of a ConfigChange.
-type ConfigResult struct {
-	Previous uint64          `json:"previous" doc:"Version that the change is based on."`
-	Version  uint64          `json:"version" doc:"Current version. It equals 'previous' unless the change was applied."`
-	Changes  []config.Change `json:"changes"`
-	Losses   []string        `json:"losses,omitempty" doc:"Messages that the change deletes. The change needs 'confirm' then."`
-	Risks    []string        `json:"risks,omitempty" doc:"Parts of the change that are not known to be harmless, such as any change to an access setting. The change needs 'confirm_risks' or 'confirm' then."`
-	Warnings []string        `json:"warnings,omitempty" doc:"Notes that need no confirmation, such as on literal secrets."`
-	Nodes    []ConfigStatus  `json:"nodes,omitempty" doc:"State of each node after the change."`
-	Missing  []string        `json:"missing,omitempty" doc:"Cluster nodes that did not respond. They apply the change when they catch up."`
-}
-
-// ConfigVersion is an entry in the history of the cluster settings.
-type ConfigVersion struct {
-	Version uint64          `json:"version"`
-	Time    string          `json:"time" format:"date-time"`
-	Author  string          `json:"author"`
-	Comment string          `json:"comment,omitempty"`
-	Changes []config.Change `json:"changes" doc:"Changes since the previous version. Empty if that one is no longer kept."`
-}
-
-// ConfigExport holds one version of the cluster settings.
-type ConfigExport struct {
-	Version   uint64 `json:"version"`
-	Text      string `json:"text" doc:"The settings as YAML, with the password file and the ACL rules. Secrets are masked unless they are references."`
-	HasHashes bool   `json:"has_password_hashes" doc:"Whether the text contains password hashes."`
-}
-
-// ConfirmHint ends the message of a Failure with the code "unconfirmed".
-const ConfirmHint = "; confirm it to apply it"
 
 const maxConfigComment = 200
 
-// Confirmation is what the author of a change has confirmed.
-type Confirmation int
-
-// Each Confirmation includes the previous ones.
-const (
-	ConfirmsNothing Confirmation = iota
-	ConfirmsRisks                // see ConfigResult.Risks
-	ConfirmsAll                  // also ConfigResult.Losses
-)
-
-func confirmationOf(all, risks bool) Confirmation {
+func confirmationOf(all, risks bool) adminapi.Confirmation {
 	switch {
 	case all:
-		return ConfirmsAll
+		return adminapi.ConfirmsAll
 	case risks:
-		return ConfirmsRisks
+		return adminapi.ConfirmsRisks
 	}
-	return ConfirmsNothing
-}
-
-// Unconfirmed describes what the change still needs a confirmation for, or returns "".
-func (r *ConfigResult) Unconfirmed(given Confirmation) string {
-	const maxRisks = 5
-	var parts []string
-	if given < ConfirmsAll {
-		parts = slices.Clone(r.Losses)
-	}
-	if given < ConfirmsRisks {
-		parts = append(parts, r.Risks[:min(len(r.Risks), maxRisks)]...)
-		if more := len(r.Risks) - maxRisks; more > 0 {
-			parts = append(parts, fmt.Sprintf("changes %d more settings", more))
-		}
-	}
-	if len(parts) == 0 {
-		return ""
-	}
-	return "the change " + strings.Join(parts, ", and ")
+	return adminapi.ConfirmsNothing
 }
 
 func (a *api) registerConfigEndpoints() {
 	const c = prefix + "config"
-	registerJSON(a, endpoint{request: "GET " + c, role: Admin, summary: "List the settings in effect on each node, with secrets masked"}, a.listSettings)
-	registerJSON(a, endpoint{request: "POST " + c, role: Admin, summary: "Preview or apply a change of the cluster settings, all or nothing", maxBodyBytes: maxImportBytes, timeout: longTimeout}, a.changeConfig)
-	registerJSON(a, endpoint{request: "GET " + c + "/history", role: Admin, summary: "List the recent versions of the cluster settings, newest first"}, a.listVersions)
-	registerJSON(a, endpoint{request: "GET " + c + "/export", role: Admin, summary: "Get the cluster settings as YAML"}, a.exportConfig)
-	registerJSON(a, endpoint{request: "GET " + c + "/schema", role: Viewer, summary: "Describe all settings"}, func(context.Context, *struct{}) (Page[config.Description], error) {
-		return Page[config.Description]{Items: config.Describe()}, nil
+	registerJSON(a, endpoint{request: "GET " + c, role: adminauth.Admin, summary: "List the settings in effect on each node, with secrets masked"}, a.listSettings)
+	registerJSON(a, endpoint{request: "POST " + c, role: adminauth.Admin, summary: "Preview or apply a change of the cluster settings, all or nothing", maxBodyBytes: maxImportBytes, timeout: longTimeout}, a.changeConfig)
+	registerJSON(a, endpoint{request: "GET " + c + "/history", role: adminauth.Admin, summary: "List the recent versions of the cluster settings, newest first"}, a.listVersions)
+	registerJSON(a, endpoint{request: "GET " + c + "/export", role: adminauth.Admin, summary: "Get the cluster settings as YAML"}, a.exportConfig)
+	registerJSON(a, endpoint{request: "GET " + c + "/schema", role: adminauth.Viewer, summary: "Describe all settings"}, func(context.Context, *struct{}) (adminapi.Page[config.Description], error) {
+		return adminapi.Page[config.Description]{Items: config.Describe()}, nil
 	})
-	registerJSON(a, endpoint{request: "GET " + c + "/connector-forms", role: Viewer, summary: "Describe the settings of each kind of connector"}, func(context.Context, *struct{}) (Page[config.ConnectorForm], error) {
-		return Page[config.ConnectorForm]{Items: config.ConnectorForms()}, nil
+	registerJSON(a, endpoint{request: "GET " + c + "/connector-forms", role: adminauth.Viewer, summary: "Describe the settings of each kind of connector"}, func(context.Context, *struct{}) (adminapi.Page[config.ConnectorForm], error) {
+		return adminapi.Page[config.ConnectorForm]{Items: config.ConnectorForms()}, nil
 	})
 }
 
 // ReadOnly returns a Failure with status 409, for a change of something that a file defines.
 func ReadOnly(format string, args ...any) error {
-	return &Failure{Message: fmt.Sprintf(format, args...), Code: "read_only", status: http.StatusConflict}
+	return &adminapi.Failure{Message: fmt.Sprintf(format, args...), Code: "read_only", Status: http.StatusConflict}
 }
 
-var errConfigChanged = &Failure{Message: "another change of the settings came first; review the current version and try again", Code: "conflict", status: http.StatusConflict}
+var errConfigChanged = &adminapi.Failure{Message: "another change of the settings came first; review the current version and try again", Code: "conflict", Status: http.StatusConflict}
 
 // An Edit returns the next cluster settings.
 type Edit func(current *configuration.State) (configuration.Content, error)
 
-func (a *api) changeConfig(ctx context.Context, in *struct{ Body ConfigChange }) (ConfigResult, error) {
+func (a *api) changeConfig(ctx context.Context, in *struct{ Body adminapi.ConfigChange }) (adminapi.ConfigResult, error) {
 	c := &in.Body
 	if len(c.Comment) > maxConfigComment {
-		return ConfigResult{}, Invalid("the comment is longer than %d bytes", maxConfigComment)
+		return adminapi.ConfigResult{}, Invalid("the comment is longer than %d bytes", maxConfigComment)
 	}
 	if c.DryRun {
 		callerFromContext(ctx).addAuditField("dry_run", true)
@@ -199,7 +101,7 @@ func (a *api) changeConfig(ctx context.Context, in *struct{ Body ConfigChange })
 }
 
 // edit returns the settings that a request asks for. It completes c.RunWithout.
-func (a *api) edit(current *configuration.State, c *ConfigChange) (next configuration.Content, err error) {
+func (a *api) edit(current *configuration.State, c *adminapi.ConfigChange) (next configuration.Content, err error) {
 	if c.Version != nil && *c.Version != current.Version.Number {
 		return next, errConfigChanged
 	}
@@ -281,7 +183,7 @@ func attachFile(c configuration.Content, key, name string, text *string) error {
 
 // ChangeConfig validates a change of the cluster settings on all nodes, and applies it. It refuses
 // a change whose risks or losses are not confirmed.
-func (nc *NodeComponents) ChangeConfig(ctx context.Context, author string, given Confirmation, edit Edit) (ConfigResult, error) {
+func (nc *NodeComponents) ChangeConfig(ctx context.Context, author string, given adminapi.Confirmation, edit Edit) (adminapi.ConfigResult, error) {
 	p, result, err := nc.propose(ctx, edit)
 	if err != nil {
 		return result, err
@@ -292,7 +194,7 @@ func (nc *NodeComponents) ChangeConfig(ctx context.Context, author string, given
 
 type checkConfigRequest struct{ Settings config.Document }
 
-func (nc *NodeComponents) localCheckConfig(_ context.Context, q *checkConfigRequest) (*ConfigCheck, error) {
+func (nc *NodeComponents) localCheckConfig(_ context.Context, q *checkConfigRequest) (*adminapi.ConfigCheck, error) {
 	check, err := nc.Config.Check(q.Settings)
 	if err != nil {
 		check.Error = secrets.Mask(err.Error())
@@ -304,7 +206,7 @@ func (nc *NodeComponents) localCheckConfig(_ context.Context, q *checkConfigRequ
 const checkTimeout = 20 * time.Second
 
 // propose validates a change on all nodes that respond, and returns it with its preview.
-func (nc *NodeComponents) propose(ctx context.Context, edit Edit) (p *configuration.Proposal, result ConfigResult, err error) {
+func (nc *NodeComponents) propose(ctx context.Context, edit Edit) (p *configuration.Proposal, result adminapi.ConfigResult, err error) {
 	if nc.Member != nil {
 		if err := nc.Replicas.Sync(ctx); err != nil {
 			return nil, result, err
@@ -337,7 +239,7 @@ func (nc *NodeComponents) propose(ctx context.Context, edit Edit) (p *configurat
 	for r, key := range p.Settings.References() {
 		if known[r] == "" && len(missing) > 0 {
 			text := fmt.Sprintf("%s: every node must allow the %s %s; try again when all nodes are up, or remove those that are gone", key, r.Kind, r.Name)
-			return nil, result, &Failure{Message: text, Code: "unavailable", Missing: missing, status: http.StatusServiceUnavailable}
+			return nil, result, &adminapi.Failure{Message: text, Code: "unavailable", Missing: missing, Status: http.StatusServiceUnavailable}
 		}
 	}
 	excess := 0
@@ -345,7 +247,7 @@ func (nc *NodeComponents) propose(ctx context.Context, edit Edit) (p *configurat
 		excess, p.Config = excess+r.value.Excess, cmp.Or(p.Config, r.value.Config)
 	}
 	number := current.Version.Number
-	result = ConfigResult{Previous: number, Version: number, Changes: append([]config.Change{}, current.Diff(p.Content)...), Missing: missing}
+	result = adminapi.ConfigResult{Previous: number, Version: number, Changes: append([]config.Change{}, current.Diff(p.Content)...), Missing: missing}
 	if result.Losses, err = nc.Config.Store().ListLosses(p); err != nil {
 		return nil, result, Invalid("%s", stripPackagePrefixes(err.Error()))
 	}
@@ -387,10 +289,10 @@ func (nc *NodeComponents) checkFileKeys(p *configuration.Proposal) error {
 
 // reportProblems returns the validation errors of the nodes, or nil. It names the nodes unless all
 // agree.
-func (nc *NodeComponents) reportProblems(all []nodeResponse[ConfigCheck]) error {
+func (nc *NodeComponents) reportProblems(all []nodeResponse[adminapi.ConfigCheck]) error {
 	var lines []string
 	for _, r := range all {
-		if !slices.ContainsFunc(all, func(other nodeResponse[ConfigCheck]) bool { return other.value.Error != r.value.Error }) && r.value.Error != "" {
+		if !slices.ContainsFunc(all, func(other nodeResponse[adminapi.ConfigCheck]) bool { return other.value.Error != r.value.Error }) && r.value.Error != "" {
 			return Invalid("%s", r.value.Error)
 		}
 		for line := range strings.Lines(r.value.Error) {
@@ -404,7 +306,7 @@ func (nc *NodeComponents) reportProblems(all []nodeResponse[ConfigCheck]) error 
 }
 
 // commit applies a proposal, and completes its preview.
-func (nc *NodeComponents) commit(ctx context.Context, p *configuration.Proposal, given Confirmation, result *ConfigResult) (err error) {
+func (nc *NodeComponents) commit(ctx context.Context, p *configuration.Proposal, given adminapi.Confirmation, result *adminapi.ConfigResult) (err error) {
 	if text := result.Unconfirmed(given); text != "" {
 		return unconfirmed(text)
 	}
@@ -432,7 +334,7 @@ func (nc *NodeComponents) commit(ctx context.Context, p *configuration.Proposal,
 
 type configStatusRequest struct{ Rereads bool }
 
-func (nc *NodeComponents) localConfigStatus(_ context.Context, q *configStatusRequest) (*ConfigStatus, error) {
+func (nc *NodeComponents) localConfigStatus(_ context.Context, q *configStatusRequest) (*adminapi.ConfigStatus, error) {
 	if q.Rereads {
 		nc.Config.Apply(true)
 	}
@@ -440,7 +342,7 @@ func (nc *NodeComponents) localConfigStatus(_ context.Context, q *configStatusRe
 }
 
 // setKeys changes single settings for a request that is about something else, such as a queue.
-func (a *api) setKeys(ctx context.Context, given Confirmation, values config.Document) error {
+func (a *api) setKeys(ctx context.Context, given adminapi.Confirmation, values config.Document) error {
 	_, err := a.ChangeConfig(ctx, callerFromContext(ctx).describe(), given, func(current *configuration.State) (configuration.Content, error) {
 		next := current.Clone()
 		maps.Copy(next.Settings, values)
@@ -449,11 +351,11 @@ func (a *api) setKeys(ctx context.Context, given Confirmation, values config.Doc
 	return err
 }
 
-func (a *api) listVersions(context.Context, *struct{}) (page Page[ConfigVersion], err error) {
+func (a *api) listVersions(context.Context, *struct{}) (page adminapi.Page[adminapi.ConfigVersion], err error) {
 	current := a.Config.Read()
-	page.Items = []ConfigVersion{}
+	page.Items = []adminapi.ConfigVersion{}
 	for _, v := range current.Versions() {
-		item := ConfigVersion{Version: v.Number, Time: a.date(v.Time), Author: v.Author, Comment: v.Comment, Changes: []config.Change{}}
+		item := adminapi.ConfigVersion{Version: v.Number, Time: a.date(v.Time), Author: v.Author, Comment: v.Comment, Changes: []config.Change{}}
 		if previous, found := current.FindVersion(v.Number - 1); found {
 			content, _ := current.FindVersion(v.Number)
 			item.Changes = append(item.Changes, previous.Diff(content)...)
@@ -465,7 +367,7 @@ func (a *api) listVersions(context.Context, *struct{}) (page Page[ConfigVersion]
 
 func (a *api) exportConfig(_ context.Context, in *struct {
 	Version uint64 `query:"version" doc:"An earlier version. The default is the current one."`
-}) (out ConfigExport, err error) {
+}) (out adminapi.ConfigExport, err error) {
 	current := a.Config.Read()
 	out.Version = cmp.Or(in.Version, current.Version.Number)
 	content, found := current.FindVersion(out.Version)

@@ -11,73 +11,25 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/connector"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
+	"github.com/millrace-mq/millrace/internal/node/adminauth"
 	"github.com/millrace-mq/millrace/internal/node/membership"
 	"github.com/millrace-mq/millrace/internal/platform/clock"
 )
-
-// ConnectorState summarizes a connector across all nodes.
-type ConnectorState struct {
-	Name  string   `json:"name"`
-	To    string   `json:"to" doc:"Address of the remote endpoint."`
-	State string   `json:"state" enum:"sending,receiving,waiting,paused,starting" doc:"State of the connector. 'sending': connected. 'receiving': connected, with inbound routes only. 'waiting': not connected, or unable to deliver. 'paused': paused by an operator. 'starting': not yet running on any node."`
-	Nodes []string `json:"nodes" doc:"Nodes that run the connector. Each partition of its queue is handled by one node."`
-	Error string   `json:"error,omitempty" doc:"Connection error, if the state is 'waiting'."`
-	Since string   `json:"since,omitempty" format:"date-time" doc:"Time when the connector entered this state."`
-	// Waiting is the number of messages in the connector's queue, connector.<name>.
-	Waiting          uint64 `json:"waiting"`
-	Oldest           string `json:"oldest,omitempty" format:"date-time" doc:"Time when the oldest queued message was stored."`
-	SecondsUntilFull int64  `json:"room_seconds,omitempty" doc:"Estimated seconds until the connector's queue is full, if the backlog keeps growing at its average rate. Omitted if the backlog is empty or less than a second old."`
-	SetAside         uint64 `json:"set_aside" doc:"Number of dead letters. These are outbound messages that a route expression or the remote endpoint rejected permanently, and inbound messages that could not be published locally."`
-	Dropped          uint64 `json:"dropped" doc:"Number of messages dropped from the connector's queue because of its 'max_bytes' or 'max_age' limit."`
-	Sent             int64  `json:"sent" doc:"Number of messages sent since the nodes started."`
-	Filtered         int64  `json:"filtered" doc:"Number of messages that the routes filtered out since the nodes started."`
-	Received         int64  `json:"received" doc:"Number of messages received since the nodes started."`
-}
-
-// ConnectorDetail is a connector with its connections.
-type ConnectorDetail struct {
-	ConnectorState
-	Out         []string        `json:"out,omitempty" doc:"Outbound routes."`
-	OutYAML     string          `json:"out_yaml,omitempty" doc:"Outbound routes as a YAML list."`
-	In          []string        `json:"in,omitempty" doc:"Inbound routes."`
-	Connections []ConnectorLink `json:"connections"`
-	Note        string          `json:"note,omitempty" doc:"Set if the connector has a route for all topics, which omits those of tenants."`
-}
-
-// ConnectorLink is one connection of a connector.
-type ConnectorLink struct {
-	Node      string `json:"node"`
-	Direction string `json:"direction" enum:"out,in"`
-	Partition int    `json:"partition" doc:"Queue partition that the connection serves. The connection runs on the node that leads this partition."`
-	Up        bool   `json:"up"`
-	Since     string `json:"since" format:"date-time" doc:"Time when the connection last went up or down."`
-	Error     string `json:"error,omitempty" doc:"Reason why the connection is down."`
-	Retries   int    `json:"retries" doc:"Number of connection retries since the connection last went up or down."`
-}
 
 // ConnectorParams holds the path parameter that identifies a connector.
 type ConnectorParams struct {
 	Connector string `path:"connector" doc:"Name of the connector."`
 }
 
-// Tried is the result of testing a connector.
-type Tried struct {
-	Answer string `json:"answer" doc:"Information that the remote endpoint returned about itself."`
-}
-
-// Synced is the result of sending the retained messages through a connector.
-type Synced struct {
-	Messages int `json:"messages" doc:"Number of retained messages that were queued for resending, including any that have already been delivered."`
-}
-
 func (a *api) registerConnectorEndpoints() {
 	const c = prefix + "connectors"
-	registerJSON(a, endpoint{request: "GET " + c, role: Viewer, summary: "List connectors with their backlog, sorted by name"}, a.connectors)
-	registerJSON(a, endpoint{request: "GET " + c + "/{connector}", role: Viewer, summary: "Get a connector with its connections"}, a.connectorDetail)
-	registerJSON(a, endpoint{request: "POST " + c + "/{connector}/try", noBarrier: true, role: Operator, summary: "Test a connector by opening a separate connection to its remote endpoint"}, a.testConnector)
-	registerJSON(a, endpoint{request: "POST " + c + "/{connector}/try-draft", noBarrier: true, role: Admin, summary: "Test the connection of a new or changed connector without applying its settings", timeout: time.Minute}, a.tryDraft)
-	registerJSON(a, endpoint{request: "POST " + c + "/{connector}/preview", noBarrier: true, role: Operator, summary: "Preview the rows that a connector's routes produce from the message history, without writing anything"}, a.previewConnector)
-	registerJSON(a, endpoint{request: "POST " + c + "/{connector}/sync", role: Operator, summary: "Resend all matching retained messages through a connector"}, a.syncConnector)
+	registerJSON(a, endpoint{request: "GET " + c, role: adminauth.Viewer, summary: "List connectors with their backlog, sorted by name"}, a.connectors)
+	registerJSON(a, endpoint{request: "GET " + c + "/{connector}", role: adminauth.Viewer, summary: "Get a connector with its connections"}, a.connectorDetail)
+	registerJSON(a, endpoint{request: "POST " + c + "/{connector}/try", noBarrier: true, role: adminauth.Operator, summary: "Test a connector by opening a separate connection to its remote endpoint"}, a.testConnector)
+	registerJSON(a, endpoint{request: "POST " + c + "/{connector}/try-draft", noBarrier: true, role: adminauth.Admin, summary: "Test the connection of a new or changed connector without applying its settings", timeout: time.Minute}, a.tryDraft)
+	registerJSON(a, endpoint{request: "POST " + c + "/{connector}/preview", noBarrier: true, role: adminauth.Operator, summary: "Preview the rows that a connector's routes produce from the message history, without writing anything"}, a.previewConnector)
+	registerJSON(a, endpoint{request: "POST " + c + "/{connector}/sync", role: adminauth.Operator, summary: "Resend all matching retained messages through a connector"}, a.syncConnector)
 }
 
 // connectorsByNode returns the connector statuses of every node, keyed by node name. missing lists
@@ -113,9 +65,9 @@ func (h *PeerRPCHandlers) handleConnectorsRPC(context.Context, *struct{}) (*[]co
 	return &list, nil
 }
 
-func (a *api) connectors(ctx context.Context, in *Paging) (page Page[ConnectorState], err error) {
+func (a *api) connectors(ctx context.Context, in *Paging) (page adminapi.Page[adminapi.ConnectorState], err error) {
 	byNode, missing := a.connectorsByNode(ctx)
-	var all []ConnectorState
+	var all []adminapi.ConnectorState
 	at := map[string]int{}
 	for node, list := range byNode {
 		for i := range list {
@@ -124,19 +76,19 @@ func (a *api) connectors(ctx context.Context, in *Paging) (page Page[ConnectorSt
 				at[s.Name] = len(all)
 				all = append(all, a.describeConnector(s))
 			}
-			all[at[s.Name]].add(node, s)
+			addConnectorStatus(&all[at[s.Name]], node, s)
 		}
 	}
-	slices.SortFunc(all, func(a, b ConnectorState) int { return strings.Compare(a.Name, b.Name) })
-	page = paginate(all, in, func(c ConnectorState) string { return c.Name })
+	slices.SortFunc(all, func(a, b adminapi.ConnectorState) int { return strings.Compare(a.Name, b.Name) })
+	page = paginate(all, in, func(c adminapi.ConnectorState) string { return c.Name })
 	page.Missing = missing
 	return page, nil
 }
 
 // describeConnector returns a ConnectorState with the statistics of the connector's queue. The
 // caller then calls ConnectorState.add to merge in each node's status.
-func (a *api) describeConnector(s *connector.ConnectorStatus) ConnectorState {
-	c := ConnectorState{Name: s.Name, To: s.Address, State: "starting", Nodes: []string{}}
+func (a *api) describeConnector(s *connector.ConnectorStatus) adminapi.ConnectorState {
+	c := adminapi.ConnectorState{Name: s.Name, To: s.Address, State: "starting", Nodes: []string{}}
 	q := a.Queues.Find([]byte(connector.QueueOf(s.Name)))
 	if q == nil {
 		return c
@@ -168,9 +120,9 @@ func secondsUntilFull(grown time.Duration, bytes, highest float64) int64 {
 	return int64(min(grown.Seconds()*max(0, highest/bytes-1), 1e9))
 }
 
-// add merges one node's status into c. A connection that is down takes precedence over connections
-// that are up.
-func (c *ConnectorState) add(node string, s *connector.ConnectorStatus) {
+// addConnectorStatus merges one node's status into c. A connection that is down takes precedence
+// over connections that are up.
+func addConnectorStatus(c *adminapi.ConnectorState, node string, s *connector.ConnectorStatus) {
 	c.Sent += s.Sent
 	c.Filtered += s.Filtered
 	c.Received += s.Received
@@ -196,10 +148,10 @@ func (c *ConnectorState) add(node string, s *connector.ConnectorStatus) {
 	}
 }
 
-func (a *api) connectorDetail(ctx context.Context, in *ConnectorParams) (d ConnectorDetail, err error) {
+func (a *api) connectorDetail(ctx context.Context, in *ConnectorParams) (d adminapi.ConnectorDetail, err error) {
 	byNode, _ := a.connectorsByNode(ctx)
 	known := false
-	d.Connections = []ConnectorLink{}
+	d.Connections = []adminapi.ConnectorLink{}
 	for _, node := range slices.Sorted(maps.Keys(byNode)) {
 		at := slices.IndexFunc(byNode[node], func(s connector.ConnectorStatus) bool { return s.Name == in.Connector })
 		if at < 0 {
@@ -215,12 +167,12 @@ func (a *api) connectorDetail(ctx context.Context, in *ConnectorParams) (d Conne
 				d.Note = connector.OmittedTenantsNote
 			}
 		}
-		d.add(node, s)
+		addConnectorStatus(&d.ConnectorState, node, s)
 		for i, c := range s.Connections() {
 			if !c.Sends {
 				continue
 			}
-			l := ConnectorLink{Node: node, Direction: "out", Partition: i, Up: c.Up, Since: c.Since.UTC().Format(time.RFC3339), Error: c.Error, Retries: c.Retries}
+			l := adminapi.ConnectorLink{Node: node, Direction: "out", Partition: i, Up: c.Up, Since: c.Since.UTC().Format(time.RFC3339), Error: c.Error, Retries: c.Retries}
 			if i == len(s.Partitions) {
 				l.Direction, l.Partition = "in", 0
 			}
@@ -239,7 +191,7 @@ const recoveryWait = 3 * time.Second
 // testConnector opens a test connection for a connector. The test connection sends no message, so
 // its success does not prove that deliveries work. testConnector therefore also checks the running
 // connector, and fails if the connector still cannot deliver messages after recoveryWait.
-func (a *api) testConnector(ctx context.Context, in *ConnectorParams) (out Tried, err error) {
+func (a *api) testConnector(ctx context.Context, in *ConnectorParams) (out adminapi.Tried, err error) {
 	out.Answer, err = a.Connectors.Try(ctx, in.Connector)
 	if errors.Is(err, connector.ErrNotFound) {
 		return out, err
@@ -264,7 +216,7 @@ func (nc *NodeComponents) localEndBackoff(_ context.Context, name *string) (*str
 	return &struct{}{}, nil
 }
 
-func (a *api) syncConnector(ctx context.Context, in *ConnectorParams) (out Synced, err error) {
+func (a *api) syncConnector(ctx context.Context, in *ConnectorParams) (out adminapi.Synced, err error) {
 	out.Messages, err = a.Connectors.Sync(ctx, in.Connector)
 	return out, err
 }

@@ -7,27 +7,13 @@ import (
 	"strings"
 
 	"github.com/millrace-mq/millrace/internal/config"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/internal/node/configuration"
 	"github.com/millrace-mq/millrace/internal/platform/secrets"
 )
 
-// ConnectorDraft is a change of one connector's settings. Its fields are those of ConfigChange.
-type ConnectorDraft struct {
-	Unset        []string            `json:"unset,omitempty" doc:"Keys of settings to reset to their defaults. Each key begins with connectors.NAME."`
-	Set          map[string]string   `json:"set,omitempty" doc:"Values by key, in the syntax of the flag --set."`
-	Lists        map[string][]string `json:"lists,omitempty" doc:"Items of list settings by key. A masked secret keeps its current value."`
-	ConfirmRisks bool                `json:"confirm_risks,omitempty" doc:"Whether to test even if applying the change would have risks, such as a new URL for stored credentials."`
-}
-
-// DraftResult is the result of testing a ConnectorDraft.
-type DraftResult struct {
-	Succeeded bool   `json:"succeeded"`
-	Text      string `json:"text" doc:"What the test found, or why it failed and what to check. Secrets are masked."`
-	Node      string `json:"node,omitempty" doc:"Node that opened the connection. Only set in a cluster."`
-}
-
-// checkKeys returns an error unless all keys of the draft are inside the section.
-func (d *ConnectorDraft) checkKeys(section string) error {
+// checkDraftKeys returns an error unless all keys of the draft are inside the section.
+func checkDraftKeys(d *adminapi.ConnectorDraft, section string) error {
 	keys := append([]string{}, d.Unset...)
 	for key := range d.Set {
 		keys = append(keys, key)
@@ -49,14 +35,14 @@ func (d *ConnectorDraft) checkKeys(section string) error {
 // received credentials.
 func (a *api) tryDraft(ctx context.Context, in *struct {
 	ConnectorParams
-	Body ConnectorDraft
-}) (out DraftResult, err error) {
+	Body adminapi.ConnectorDraft
+}) (out adminapi.DraftResult, err error) {
 	d, section := &in.Body, config.ConnectorFeature(in.Connector)
-	if err := d.checkKeys(section); err != nil {
+	if err := checkDraftKeys(d, section); err != nil {
 		return out, err
 	}
 	p, preview, err := a.propose(ctx, func(current *configuration.State) (configuration.Content, error) {
-		return a.edit(current, &ConfigChange{Unset: d.Unset, Set: d.Set, Lists: d.Lists})
+		return a.edit(current, &adminapi.ConfigChange{Unset: d.Unset, Set: d.Set, Lists: d.Lists})
 	})
 	if err != nil {
 		return out, err
@@ -70,8 +56,8 @@ func (a *api) tryDraft(ctx context.Context, in *struct {
 	case !p.Config.Node.RunConnectors:
 		return out, Conflict(errors.New("this node opens no connections for connectors, because node.run_connectors is false"))
 	case len(preview.Risks) > 0 && !d.ConfirmRisks:
-		text := (&ConfigResult{Risks: preview.Risks}).Unconfirmed(ConfirmsNothing)
-		return out, &Failure{Message: text + "; set 'confirm_risks' to test it", Code: "unconfirmed", status: http.StatusConflict}
+		text := (&adminapi.ConfigResult{Risks: preview.Risks}).Unconfirmed(adminapi.ConfirmsNothing)
+		return out, &adminapi.Failure{Message: text + "; set 'confirm_risks' to test it", Code: "unconfirmed", Status: http.StatusConflict}
 	}
 	who := callerFromContext(ctx)
 	who.addAuditField("to", secrets.Mask(k.URL.String()))
@@ -80,5 +66,5 @@ func (a *api) tryDraft(ctx context.Context, in *struct {
 		text = err.Error()
 	}
 	who.addAuditField("succeeded", err == nil)
-	return DraftResult{Succeeded: err == nil, Text: secrets.Mask(text), Node: a.clusterNodeName()}, nil
+	return adminapi.DraftResult{Succeeded: err == nil, Text: secrets.Mask(text), Node: a.clusterNodeName()}, nil
 }

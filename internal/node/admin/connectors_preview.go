@@ -10,22 +10,9 @@ import (
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/config/transform"
 	"github.com/millrace-mq/millrace/internal/connector"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/internal/node/historyservice"
 )
-
-// PreviewRequest selects the routes and the messages of a preview.
-type PreviewRequest struct {
-	Routes string `json:"routes,omitempty" maxLength:"65536" doc:"Outbound routes as a YAML list, to use instead of the configured ones."`
-	Scheme string `json:"scheme,omitempty" pattern:"^[a-z]+$" doc:"URL scheme of the connector, such as postgres. Set it together with 'routes' to preview a connector that is not configured on the node."`
-	Format string `json:"format,omitempty" enum:"influx,ndjson" doc:"Format of the connector. Applies only if 'scheme' is set."`
-	Limit  int    `json:"limit,omitempty" minimum:"0" maximum:"1000" doc:"Number of recent messages to examine for each route. The default is 100."`
-}
-
-// ConnectorPreview shows what the outbound routes of a connector would send.
-type ConnectorPreview struct {
-	YAML   string                   `json:"yaml" doc:"The routes as a YAML list, for use in the connector's 'out' setting."`
-	Routes []connector.RoutePreview `json:"routes"`
-}
 
 const (
 	defaultPreviewLimit = 100
@@ -36,9 +23,9 @@ const (
 // previewConnector applies routes to the most recent messages in the history. It writes nothing.
 func (a *api) previewConnector(ctx context.Context, in *struct {
 	ConnectorParams
-	Body *PreviewRequest
-}) (out ConnectorPreview, err error) {
-	r := cmp.Or(in.Body, new(PreviewRequest))
+	Body *adminapi.PreviewRequest
+}) (out adminapi.ConnectorPreview, err error) {
+	r := cmp.Or(in.Body, new(adminapi.PreviewRequest))
 	o, err := a.selectPreviewSettings(in.Connector, r)
 	if err != nil {
 		return out, err
@@ -70,7 +57,7 @@ func (a *api) previewConnector(ctx context.Context, in *struct {
 }
 
 // selectPreviewSettings returns the settings of the named connector with the changes in r.
-func (a *api) selectPreviewSettings(name string, r *PreviewRequest) (*config.Connector, error) {
+func (a *api) selectPreviewSettings(name string, r *adminapi.PreviewRequest) (*config.Connector, error) {
 	o, err := a.Connectors.Settings(name)
 	if r.Scheme != "" {
 		o, err = config.Connector{URL: config.URL(r.Scheme + ":///preview"), Format: r.Format}, nil

@@ -5,40 +5,19 @@ import (
 	"context"
 	"slices"
 
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
+	"github.com/millrace-mq/millrace/internal/node/adminauth"
 	"github.com/millrace-mq/millrace/internal/queues"
 )
 
-// Group describes a consumer group or stream cursor, summed over all partitions of a queue.
-type Group struct {
-	Name   string `json:"name"`
-	Filter string `json:"filter"`
-	// Stream reports whether this is the cursor of a single stream reader.
-	Stream  bool `json:"stream"`
-	Members int  `json:"members"`
-	// Lag is the number of messages that the consumer group has not settled (finished processing).
-	// Messages that its filter excludes also count until the group has moved past them.
-	Lag      uint64 `json:"lag"`
-	InFlight int    `json:"in_flight"` // delivered to consumers and not yet settled
-	// Waiting is the number of messages held back by a backoff or to preserve ordering.
-	Waiting int    `json:"waiting"`
-	Settled uint64 `json:"settled"`
-	Expired uint64 `json:"expired"`
-	// DeadLetters is the number of messages that the group has dead-lettered.
-	DeadLetters uint64 `json:"dead_letters"`
-	// Oldest is the time when the oldest unsettled message was stored.
-	Oldest string `json:"oldest,omitempty"`
-	// Expires is the time when the group will be deleted for having no subscribers.
-	Expires string `json:"expires,omitempty"`
-}
-
 // describeGroups returns the groups of a queue, summed over its partitions and sorted by name.
-func (a *api) describeGroups(q *queues.Queue) []Group {
-	byName, oldest := map[string]*Group{}, map[string]int64{}
+func (a *api) describeGroups(q *queues.Queue) []adminapi.Group {
+	byName, oldest := map[string]*adminapi.Group{}, map[string]int64{}
 	for _, p := range q.Partitions() {
 		for _, s := range p.Status().Groups {
 			g := byName[s.Name]
 			if g == nil {
-				g = &Group{Name: s.Name, Filter: s.Filter, Stream: s.Stream}
+				g = &adminapi.Group{Name: s.Name, Filter: s.Filter, Stream: s.Stream}
 				byName[s.Name] = g
 				if at, ok := q.Expires(&s.GroupInfo); ok {
 					g.Expires = a.optionalDate(at)
@@ -54,12 +33,12 @@ func (a *api) describeGroups(q *queues.Queue) []Group {
 			oldest[s.Name] = earlier(oldest[s.Name], s.Oldest)
 		}
 	}
-	list := make([]Group, 0, len(byName))
+	list := make([]adminapi.Group, 0, len(byName))
 	for name, g := range byName {
 		g.Oldest = a.optionalDate(oldest[name])
 		list = append(list, *g)
 	}
-	slices.SortFunc(list, func(a, b Group) int { return cmp.Compare(a.Name, b.Name) })
+	slices.SortFunc(list, func(a, b adminapi.Group) int { return cmp.Compare(a.Name, b.Name) })
 	return list
 }
 
@@ -73,20 +52,20 @@ func earlier(a, b int64) int64 {
 
 func (a *api) registerGroupEndpoints() {
 	const g = prefix + "queues/{queue}/groups"
-	registerJSON(a, endpoint{request: "GET " + g, role: Viewer, summary: "List consumer groups and stream cursors, sorted by name"}, a.groups)
-	registerAction(a, endpoint{request: "DELETE " + g + "/{group}", role: Operator, summary: "Delete a consumer group that has no members; the group is created again when one of its consumers subscribes"}, a.removeGroup)
-	registerJSON(a, endpoint{request: "POST " + g + "/{group}/seek", role: Operator, summary: "Move a consumer group to another position in the queue"}, a.seek)
+	registerJSON(a, endpoint{request: "GET " + g, role: adminauth.Viewer, summary: "List consumer groups and stream cursors, sorted by name"}, a.groups)
+	registerAction(a, endpoint{request: "DELETE " + g + "/{group}", role: adminauth.Operator, summary: "Delete a consumer group that has no members; the group is created again when one of its consumers subscribes"}, a.removeGroup)
+	registerJSON(a, endpoint{request: "POST " + g + "/{group}/seek", role: adminauth.Operator, summary: "Move a consumer group to another position in the queue"}, a.seek)
 }
 
 func (a *api) groups(_ context.Context, in *struct {
 	QueueParams
 	Paging
-}) (page Page[Group], err error) {
+}) (page adminapi.Page[adminapi.Group], err error) {
 	q, err := a.findQueue(in.Queue)
 	if err != nil {
 		return page, err
 	}
-	return paginate(a.describeGroups(q), &in.Paging, func(g Group) string { return g.Name }), nil
+	return paginate(a.describeGroups(q), &in.Paging, func(g adminapi.Group) string { return g.Name }), nil
 }
 
 // waitFor runs an asynchronous operation and waits for its result. It calls the function begin,
@@ -117,15 +96,10 @@ func (a *api) removeGroup(ctx context.Context, in *GroupParams) error {
 	return waitFor(ctx, func(done func(error)) { q.DeleteGroup(in.Group, done) })
 }
 
-// Seek is a request to move a consumer group to a new position.
-type Seek struct {
-	To string `json:"to" doc:"New position: earliest, latest, offset:N or time:2006-01-02T15:04:05Z."`
-}
-
 func (a *api) seek(ctx context.Context, in *struct {
 	GroupParams
-	Body Seek
-}) (out Group, err error) {
+	Body adminapi.Seek
+}) (out adminapi.Group, err error) {
 	q, err := a.findQueue(in.Queue)
 	if err != nil {
 		return out, err

@@ -6,22 +6,29 @@ import (
 	"io"
 	"net/http"
 	"net/url"
+	"reflect"
 	"strings"
 	"time"
 
 	"github.com/danielgtaylor/huma/v2"
 	"github.com/danielgtaylor/huma/v2/adapters/humago"
+
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
+	"github.com/millrace-mq/millrace/internal/node/adminauth"
 )
 
 // An endpoint describes one operation of the API.
 type endpoint struct {
-	request      string // method and path
-	role         Role   // minimum role required
-	summary      string // OpenAPI summary
-	status       int    // status on success; 0 means 200, or 204 without a body
-	maxBodyBytes int64  // body size limit; 0 means maxBody
+	request      string         // method and path
+	role         adminauth.Role // minimum role required
+	summary      string         // OpenAPI summary
+	status       int            // status on success; 0 means 200, or 204 without a body
+	maxBodyBytes int64          // body size limit; 0 means maxBody
 	timeout      time.Duration
-	accepts      string // media type of a body that the handler reads as a stream
+	accepts      string       // media type of a body that the handler reads as a stream
+	returns      reflect.Type // of a JSON response that the handler writes as a stream
+	// Omitted from the description, and so from the promise of compatibility.
+	isInternal bool
 	// noBarrier exempts a request other than GET from the changeBarrier. It is for requests that
 	// change nothing on other nodes, and for publishes, which are acknowledged as in MQTT.
 	noBarrier bool
@@ -62,13 +69,26 @@ func registerAction[I any](a *api, e endpoint, do func(context.Context, *I) erro
 // media type of the response.
 func registerStream[I any](a *api, e endpoint, kind string, write func(http.ResponseWriter, *http.Request, *I)) {
 	op := a.operation(e)
-	op.Responses = map[string]*huma.Response{"200": {Description: "OK", Content: map[string]*huma.MediaType{kind: {}}}}
+	content := describeStream(kind)
+	if e.returns != nil {
+		content[kind].Schema = a.huma.OpenAPI().Components.Schemas.Schema(e.returns, true, "")
+	}
+	op.Responses = map[string]*huma.Response{"200": {Description: "OK", Content: content}}
 	huma.Register(a.huma, op, func(_ context.Context, in *I) (*huma.StreamResponse, error) {
 		return &huma.StreamResponse{Body: func(ctx huma.Context) {
 			r, w := humago.Unwrap(ctx)
 			write(statusRecorder{w, ctx}, r.WithContext(ctx.Context()), in)
 		}}, nil
 	})
+}
+
+// describeStream returns the description of a body that is text or binary data.
+func describeStream(kind string) map[string]*huma.MediaType {
+	schema := &huma.Schema{Type: huma.TypeString}
+	if !strings.HasPrefix(kind, "text/") {
+		schema.Format = "binary"
+	}
+	return map[string]*huma.MediaType{kind: {Schema: schema}}
 }
 
 // statusRecorder sets the response status through ctx, where the audit log reads it.
@@ -95,7 +115,7 @@ func (a *api) operation(e endpoint) huma.Operation {
 	e.timeout = cmp.Or(e.timeout, defaultTimeout)
 	section, _, _ := strings.Cut(strings.TrimPrefix(path, prefix), "/")
 	o := huma.Operation{
-		Method: method, Path: path, OperationID: operationID(method, path), Summary: e.summary, Tags: []string{section},
+		Method: method, Path: path, OperationID: operationID(method, path), Summary: e.summary, Tags: []string{section}, Hidden: e.isInternal,
 		DefaultStatus: e.status, MaxBodyBytes: e.maxBodyBytes, BodyReadTimeout: max(e.timeout, defaultTimeout),
 		SkipValidateBody: true, // decode and the handlers validate the body
 		Security:         []map[string][]string{{"token": {e.role.String()}}},
@@ -108,7 +128,7 @@ func (a *api) operation(e endpoint) huma.Operation {
 	if e.accepts != "" {
 		o.RequestBody = &huma.RequestBody{Content: map[string]*huma.MediaType{e.accepts: {}}}
 	}
-	if e.role == Anyone {
+	if e.role == adminauth.Anyone {
 		o.Security = []map[string][]string{}
 	}
 	return o
@@ -120,7 +140,7 @@ func operationID(method, path string) string {
 	return strings.ToLower(method) + "-" + strings.Join(words, "-")
 }
 
-var errTooManyLargeBodies = &Failure{Message: "too many large requests are in progress; try again later", Code: "unavailable", status: http.StatusServiceUnavailable}
+var errTooManyLargeBodies = &adminapi.Failure{Message: "too many large requests are in progress; try again later", Code: "unavailable", Status: http.StatusServiceUnavailable}
 
 // limitMiddleware returns middleware that validates a request, applies the endpoint's timeout, and
 // limits the number of concurrent large bodies.
@@ -131,11 +151,11 @@ func (a *api) limitMiddleware(e *endpoint) func(huma.Context, func(huma.Context)
 		setJSONHeaders(w)
 		if err := validateRequest(ctx.Operation(), r); err != nil {
 			f := a.toFailure(r.Context(), err)
-			ctx.SetStatus(f.status) // record the status for the audit log
+			ctx.SetStatus(f.Status) // record the status for the audit log
 			_ = encode(w, f)
 			return
 		}
-		if e.role > Anyone && (e.timeout == noTimeout || e.maxBodyBytes > maxBody) && r.Body != http.NoBody {
+		if e.role > adminauth.Anyone && (e.timeout == noTimeout || e.maxBodyBytes > maxBody) && r.Body != http.NoBody {
 			r.Body = &reauthorizedBody{ReadCloser: r.Body, authorize: func() error {
 				_, err := a.authorize(r, e.role)
 				return err
@@ -160,7 +180,7 @@ func (a *api) limitMiddleware(e *endpoint) func(huma.Context, func(huma.Context)
 				case room <- struct{}{}:
 					defer func() { <-room }()
 				case <-timeout:
-					ctx.SetStatus(errTooManyLargeBodies.status)
+					ctx.SetStatus(errTooManyLargeBodies.Status)
 					_ = encode(w, errTooManyLargeBodies)
 					return
 				case <-r.Context().Done():

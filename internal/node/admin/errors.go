@@ -15,6 +15,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/cluster/replicas"
 	"github.com/millrace-mq/millrace/internal/cluster/replog"
 	"github.com/millrace-mq/millrace/internal/connector"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/internal/node/historyservice"
 	"github.com/millrace-mq/millrace/internal/platform/secrets"
 	"github.com/millrace-mq/millrace/internal/queues"
@@ -22,39 +23,25 @@ import (
 	"github.com/millrace-mq/millrace/internal/store/partition"
 )
 
-// Failure is the error response of the API.
-type Failure struct {
-	Message string   `json:"error" doc:"Human-readable error message."`
-	Code    string   `json:"code,omitempty" doc:"Machine-readable error code, such as not_found."`
-	Done    any      `json:"done,omitempty" doc:"Work completed before the error, for requests that can partially succeed."`
-	Missing []string `json:"missing,omitempty" doc:"Cluster nodes that did not respond. A resource that was not found may be on one of them."`
-	status  int
-}
-
-func (f *Failure) Error() string { return f.Message }
-
-// GetStatus implements huma.StatusError.
-func (f *Failure) GetStatus() int { return f.status }
-
 // Invalid returns a Failure with status 400 Bad Request.
 func Invalid(format string, args ...any) error {
-	return &Failure{Message: fmt.Sprintf(format, args...), Code: "invalid", status: http.StatusBadRequest}
+	return &adminapi.Failure{Message: fmt.Sprintf(format, args...), Code: "invalid", Status: http.StatusBadRequest}
 }
 
 // Conflict returns a Failure with status 409 Conflict, for a request that the current state does
 // not allow.
 func Conflict(err error) error {
-	return &Failure{Message: err.Error(), Code: "conflict", status: http.StatusConflict}
+	return &adminapi.Failure{Message: err.Error(), Code: "conflict", Status: http.StatusConflict}
 }
 
 // forbidden returns a Failure with status 403 Forbidden.
 func forbidden(format string, args ...any) error {
-	return &Failure{Message: fmt.Sprintf(format, args...), Code: "role", status: http.StatusForbidden}
+	return &adminapi.Failure{Message: fmt.Sprintf(format, args...), Code: "role", Status: http.StatusForbidden}
 }
 
 // NotFound returns a Failure with status 404 Not Found.
 func NotFound(format string, args ...any) error {
-	return &Failure{Message: fmt.Sprintf(format, args...), Code: "not_found", status: http.StatusNotFound}
+	return &adminapi.Failure{Message: fmt.Sprintf(format, args...), Code: "not_found", Status: http.StatusNotFound}
 }
 
 // The huma error constructor is a process-wide variable, so it is set once here.
@@ -62,10 +49,10 @@ func init() { huma.NewError = newValidationError }
 
 // newValidationError converts an error from huma's request parsing and validation to a Failure.
 func newValidationError(status int, message string, details ...error) huma.StatusError {
-	f := &Failure{Message: message, Code: "invalid", status: status}
+	f := &adminapi.Failure{Message: message, Code: "invalid", Status: status}
 	switch status {
 	case http.StatusUnprocessableEntity:
-		f.status = http.StatusBadRequest
+		f.Status = http.StatusBadRequest
 	case http.StatusRequestEntityTooLarge:
 		f.Code = "too_large"
 	}
@@ -140,12 +127,12 @@ var errorStatuses = []struct {
 
 // toFailure converts err to an error response. Unexpected errors are logged and reported as status
 // 500 without details.
-func (a *api) toFailure(ctx context.Context, err error) *Failure {
-	if f, ok := errors.AsType[*Failure](err); ok {
+func (a *api) toFailure(ctx context.Context, err error) *adminapi.Failure {
+	if f, ok := errors.AsType[*adminapi.Failure](err); ok {
 		return f
 	}
 	if large, ok := errors.AsType[*http.MaxBytesError](err); ok {
-		return &Failure{Message: fmt.Sprintf("request body exceeds %d bytes", large.Limit), Code: "too_large", status: http.StatusRequestEntityTooLarge}
+		return &adminapi.Failure{Message: fmt.Sprintf("request body exceeds %d bytes", large.Limit), Code: "too_large", Status: http.StatusRequestEntityTooLarge}
 	}
 	for _, f := range errorStatuses {
 		if !errors.Is(err, f.err) {
@@ -155,11 +142,11 @@ func (a *api) toFailure(ctx context.Context, err error) *Failure {
 		if f.err == context.DeadlineExceeded {
 			text = "the request timed out; it may or may not have taken effect"
 		}
-		return &Failure{Message: stripPackagePrefixes(text), Code: f.code, status: f.status}
+		return &adminapi.Failure{Message: stripPackagePrefixes(text), Code: f.code, Status: f.status}
 	}
 	c := callerFromContext(ctx)
 	a.Log.Error("admin request failed", "method", c.method, "path", c.path, "error", err)
-	return &Failure{Message: "internal error; see the node's log for details", Code: "internal", status: http.StatusInternalServerError}
+	return &adminapi.Failure{Message: "internal error; see the node's log for details", Code: "internal", Status: http.StatusInternalServerError}
 }
 
 // stripPackagePrefixes removes internal package prefixes from an error message.
@@ -170,14 +157,14 @@ func stripPackagePrefixes(text string) string {
 // packagePrefix matches a package name at the start of an error, which another one may wrap.
 var packagePrefix = regexp.MustCompile(`(^|: )(?:(?:queue|replog): )+`)
 
-// write sends the failure as the HTTP response.
-func (f *Failure) write(w http.ResponseWriter) {
+// writeFailure sends the failure as the HTTP response.
+func writeFailure(w http.ResponseWriter, f *adminapi.Failure) {
 	f = new(*f)
 	f.Message = secrets.Mask(f.Message)
 	setJSONHeaders(w)
-	if f.status == http.StatusUnauthorized {
+	if f.Status == http.StatusUnauthorized {
 		w.Header().Set("WWW-Authenticate", `Bearer realm="millrace"`)
 	}
-	w.WriteHeader(f.status)
+	w.WriteHeader(f.Status)
 	_ = json.NewEncoder(w).Encode(f) // the client may have disconnected
 }

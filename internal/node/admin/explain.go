@@ -10,30 +10,12 @@ import (
 
 	"github.com/danielgtaylor/huma/v2"
 	"github.com/danielgtaylor/huma/v2/adapters/humago"
+
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 )
 
-// ExplainQuery selects a client, or a message in the history, to explain.
-type ExplainQuery struct {
-	NodeParam
-	Client  string    `query:"client" doc:"Client ID, IP address, or a destination such as $queue/NAME. With a selected message, only this subscriber."`
-	Topic   string    `query:"topic" doc:"Whether messages on this topic would reach the client. Ignored with a selected message."`
-	Filter  string    `query:"filter" doc:"Select the latest message that matches this topic filter."`
-	At      time.Time `query:"at" doc:"Select the message that was published closest to this time."`
-	Payload string    `query:"payload" doc:"Select the latest message whose payload contains this text."`
-}
-
-// SelectsMessage reports whether q is about a past message.
-func (q *ExplainQuery) SelectsMessage() bool {
-	return q.Filter != "" || q.Payload != "" || !q.At.IsZero()
-}
-
-// Findings is the response to an ExplainQuery.
-type Findings struct {
-	Findings []string `json:"findings" doc:"Sentences for a person to read. Their wording can change."`
-}
-
 type explainInput struct {
-	ExplainQuery
+	adminapi.ExplainQuery
 	UTCOffset int `query:"utc_offset" minimum:"-1440" maximum:"1440" doc:"Time zone for the findings, in minutes east of UTC."`
 
 	request *http.Request
@@ -46,7 +28,7 @@ func (in *explainInput) Resolve(ctx huma.Context) []error {
 }
 
 // explain lets Options.Explain read the API with the credentials of the request.
-func (a *api) explain(ctx context.Context, in *explainInput) (out Findings, err error) {
+func (a *api) explain(ctx context.Context, in *explainInput) (out adminapi.Findings, err error) {
 	out.Findings, err = a.Explain(&in.ExplainQuery, time.FixedZone("", in.UTCOffset*60), func(path string, result any) (err error) {
 		r := in.request.Clone(ctx)
 		if r.URL, err = url.Parse(path); err != nil {
@@ -57,7 +39,7 @@ func (a *api) explain(ctx context.Context, in *explainInput) (out Findings, err 
 		if response.code < http.StatusBadRequest {
 			return json.Unmarshal(response.body.Bytes(), result)
 		}
-		f := &Failure{Message: http.StatusText(response.code), status: response.code}
+		f := &adminapi.Failure{Message: http.StatusText(response.code), Status: response.code}
 		_ = json.Unmarshal(response.body.Bytes(), f) // on failure, f keeps the HTTP status text
 		return f
 	})

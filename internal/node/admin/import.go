@@ -8,28 +8,19 @@ import (
 	"io"
 	"math"
 	"net/http"
+	"reflect"
 	"slices"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
+	"github.com/millrace-mq/millrace/internal/node/adminauth"
 	"github.com/millrace-mq/millrace/internal/node/membership"
 	"github.com/millrace-mq/millrace/internal/node/migration"
 	"github.com/millrace-mq/millrace/internal/platform/clock"
 	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 	"github.com/millrace-mq/millrace/internal/store/mosquittodb"
 )
-
-// ImportParams holds the query parameters of an import from Mosquitto.
-type ImportParams struct {
-	DryRun          bool     `query:"dry_run" doc:"Whether to check and count without importing."`
-	SkipInvalid     bool     `query:"skip_invalid" doc:"Whether to import the valid items if there are invalid ones. By default, nothing is imported then."`
-	TrustPublishers bool     `query:"trust_publishers" doc:"Whether to import retained messages without their publishers, so that ACL rules do not withhold them."`
-	KeepUsernames   bool     `query:"keep_usernames" doc:"Whether to accept the usernames that Mosquitto 2.0.11 may have copied from another session."`
-	Tenant          string   `query:"tenant" doc:"Tenant that receives the retained messages and sessions of its clients. Must not be empty."`
-	AssumeTenant    bool     `query:"assume_tenant" doc:"Whether to also import the items of clients whose tenant is unknown, or that have none."`
-	MountPoint      string   `query:"mount_point" doc:"Mosquitto's mount_point for the tenant, or - if it had none. Only topics with this prefix are imported, without the prefix."`
-	Anonymous       []string `query:"anonymous,explode" doc:"Client ID whose session gets no owner. A final * matches any suffix. Repeatable."`
-}
 
 const (
 	// importTimeout limits the upload of a file, and each of the two passes over it.
@@ -42,21 +33,21 @@ const (
 
 func (a *api) registerImportEndpoints() {
 	registerStream(a, endpoint{
-		request: "POST " + prefix + "mosquitto-import", role: Admin, accepts: "application/octet-stream", timeout: noTimeout,
+		request: "POST " + prefix + "mosquitto-import", role: adminauth.Admin, accepts: "application/octet-stream", returns: reflect.TypeFor[migration.ImportReport](), timeout: noTimeout,
 		summary: "Import the retained messages and persistent sessions of a mosquitto.db, without replacing existing ones",
-	}, "application/json", func(w http.ResponseWriter, r *http.Request, in *ImportParams) {
+	}, "application/json", func(w http.ResponseWriter, r *http.Request, in *adminapi.ImportParams) {
 		control := http.NewResponseController(w)
 		_ = control.SetWriteDeadline(time.Time{}) // an error means that there is no deadline
 		report, err := a.importMosquitto(r, control, in)
 		if err != nil {
-			a.toFailure(r.Context(), err).write(w)
+			writeFailure(w, a.toFailure(r.Context(), err))
 			return
 		}
 		_ = encode(w, report)
 	})
 }
 
-func (a *api) importMosquitto(r *http.Request, control *http.ResponseController, in *ImportParams) (*migration.ImportReport, error) {
+func (a *api) importMosquitto(r *http.Request, control *http.ResponseController, in *adminapi.ImportParams) (*migration.ImportReport, error) {
 	ctx, im := r.Context(), a.Importer
 	task := migration.Task{
 		Tenant: tenant.ID(in.Tenant), AssumeTenant: in.AssumeTenant, MountPoint: in.MountPoint,
@@ -71,7 +62,7 @@ func (a *api) importMosquitto(r *http.Request, control *http.ResponseController,
 	if r.ContentLength < 0 {
 		return nil, Invalid("the request needs a Content-Length header")
 	} else if err := a.checkImportSize(r.ContentLength); err != nil {
-		return nil, &Failure{Message: err.Error(), Code: "too_large", status: http.StatusRequestEntityTooLarge}
+		return nil, &adminapi.Failure{Message: err.Error(), Code: "too_large", Status: http.StatusRequestEntityTooLarge}
 	}
 	if !im.Upload.CompareAndSwap(nil, new(migration.Upload)) {
 		return nil, Conflict(errors.New("another import is in progress on this node; wait until it ends"))
@@ -93,9 +84,9 @@ func (a *api) importMosquitto(r *http.Request, control *http.ResponseController,
 	case err != nil:
 		return nil, Conflict(fmt.Errorf("nothing was imported: %w", err))
 	case len(report.Problems) > 0 && !in.SkipInvalid:
-		return nil, &Failure{
+		return nil, &adminapi.Failure{
 			Message: "nothing was imported, because the file has invalid items; fix the problems, or use --skip-invalid to import the rest",
-			Code:    "conflict", Done: report, status: http.StatusConflict,
+			Code:    "conflict", Done: report, Status: http.StatusConflict,
 		}
 	case in.DryRun:
 		return report, nil
@@ -105,7 +96,7 @@ func (a *api) importMosquitto(r *http.Request, control *http.ResponseController,
 	callerFromContext(ctx).addAuditField("retained", report.Retained.Imported)
 	callerFromContext(ctx).addAuditField("sessions", report.Sessions.Imported)
 	if err != nil {
-		return nil, &Failure{Message: fmt.Sprintf("the import is incomplete: %v; repeat it to add the rest", err), Code: "unavailable", Done: report, status: http.StatusServiceUnavailable}
+		return nil, &adminapi.Failure{Message: fmt.Sprintf("the import is incomplete: %v; repeat it to add the rest", err), Code: "unavailable", Done: report, Status: http.StatusServiceUnavailable}
 	}
 	return report, nil
 }

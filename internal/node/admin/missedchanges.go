@@ -11,6 +11,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/cluster/replicas"
+	"github.com/millrace-mq/millrace/internal/node/adminauth"
 )
 
 // Logouts and cache invalidations change only memory, and go directly to each node. If a node
@@ -50,7 +51,7 @@ func (nc *NodeComponents) recordMissed(ctx context.Context, document string, key
 }
 
 // isLoggedOut reports whether the catalog records a logout for the token.
-func (nc *NodeComponents) isLoggedOut(key loginTokenHash) bool {
+func (nc *NodeComponents) isLoggedOut(key adminauth.TokenHash) bool {
 	return nc.Member != nil && strings.Contains(nc.Replicas.Document(logoutsDocument).Text, hex.EncodeToString(key[:]))
 }
 

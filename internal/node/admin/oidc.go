@@ -18,6 +18,8 @@ import (
 	"golang.org/x/oauth2"
 
 	"github.com/millrace-mq/millrace/internal/access"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
+	"github.com/millrace-mq/millrace/internal/node/adminauth"
 )
 
 // Single sign-on uses the authorization code flow with PKCE (OpenID Connect Core 1.0, section 3.1).
@@ -31,7 +33,7 @@ type SingleSignOn struct {
 	URL                            string // public URL of the dashboard
 	GroupsClaim, GroupsSeparator   string
 	Scopes                         []string // empty means the defaults; see chooseScopes
-	Groups                         map[Role][]string
+	Groups                         map[adminauth.Role][]string
 
 	mu       sync.Mutex
 	provider *oidc.Provider // guarded by mu; nil until discovery succeeds
@@ -54,30 +56,25 @@ type oidcLoginProof struct {
 
 // loginRole returns the current role for a login proof, or Anyone if it is no longer valid. The
 // login may have been made on another node.
-func (o *Options) loginRole(proof []byte) Role {
+func (o *Options) loginRole(proof []byte) adminauth.Role {
 	text, ok := strings.CutPrefix(string(proof), oidcProofPrefix)
 	if !ok {
 		return o.roleOfUser(proof)
 	}
 	var in oidcLoginProof
 	if o.SignOn == nil || json.Unmarshal([]byte(text), &in) != nil || in.Issuer != o.SignOn.Issuer {
-		return Anyone
+		return adminauth.Anyone
 	}
-	for _, role := range []Role{Admin, Operator, Viewer} {
+	for _, role := range []adminauth.Role{adminauth.Admin, adminauth.Operator, adminauth.Viewer} {
 		if slices.ContainsFunc(o.SignOn.Groups[role], func(g string) bool { return slices.Contains(in.Groups, g) }) {
 			return role
 		}
 	}
-	return Anyone
+	return adminauth.Anyone
 }
 
-// LoginWays lists the available login methods.
-type LoginWays struct {
-	SingleSignOn bool `json:"single_sign_on" doc:"Whether single sign-on is available. If so, send the browser to /api/v1/sign-on; after the user logs in, the browser is redirected to the dashboard."`
-}
-
-func (a *api) loginWays(context.Context, *struct{}) (LoginWays, error) {
-	return LoginWays{a.SignOn != nil}, nil
+func (a *api) loginWays(context.Context, *struct{}) (adminapi.LoginWays, error) {
+	return adminapi.LoginWays{SingleSignOn: a.SignOn != nil}, nil
 }
 
 // registerSignOnEndpoints registers the browser redirect endpoints, if single sign-on is
@@ -86,14 +83,14 @@ func (a *api) registerSignOnEndpoints() {
 	if a.SignOn == nil {
 		return
 	}
-	a.router.handle("GET "+signOnPath, Anyone, func(w http.ResponseWriter, r *http.Request) {
+	a.router.handle("GET "+signOnPath, adminauth.Anyone, func(w http.ResponseWriter, r *http.Request) {
 		if to, err := a.SignOn.startSignOn(w, r); err != nil {
 			a.redirectToDashboard(w, r, "error", err.Error())
 		} else {
 			http.Redirect(w, r, to, http.StatusFound)
 		}
 	})
-	a.router.handle("GET "+signOnPath+"/done", Anyone, func(w http.ResponseWriter, r *http.Request) {
+	a.router.handle("GET "+signOnPath+"/done", adminauth.Anyone, func(w http.ResponseWriter, r *http.Request) {
 		if token, err := a.finishSignOn(w, r); err != nil {
 			a.Log.Warn("single sign-on failed", "remote", r.RemoteAddr, "error", err)
 			a.redirectToDashboard(w, r, "error", err.Error())
@@ -201,13 +198,13 @@ func (a *api) finishSignOn(w http.ResponseWriter, r *http.Request) (token string
 	}
 	proof = append([]byte(oidcProofPrefix), proof...)
 	c := &caller{name: user, authMethod: "login", role: a.loginRole(proof), method: r.Method, path: r.URL.Path, remote: r.RemoteAddr}
-	if c.role == Anyone {
+	if c.role == adminauth.Anyone {
 		a.recordAudit(c, http.StatusForbidden)
 		return "", fmt.Errorf("%s is not in any group that admin.oidc maps to a role; the provider sent the groups %q (see admin.oidc.scopes and admin.oidc.groups_claim)", user, groups)
 	}
 	a.recordAudit(c, http.StatusOK)
 	token = rand.Text()
-	a.logins.add(c.role, c.host(), &loginSession{hashToken(token), user, proof, time.Now().Add(loginLifetime), nil})
+	a.logins.Add(c.role, c.host(), &adminauth.LoginSession{Key: adminauth.HashToken(token), User: user, Proof: proof, Expires: time.Now().Add(loginLifetime), External: nil})
 	return token, nil
 }
 

@@ -22,6 +22,7 @@ import (
 
 	"github.com/golang-jwt/jwt/v5"
 
+	"github.com/millrace-mq/millrace/internal/node/adminauth"
 	"github.com/millrace-mq/millrace/internal/transport/listener"
 	"github.com/millrace-mq/millrace/test/testcert"
 )
@@ -92,7 +93,7 @@ func TestSingleSignOn(t *testing.T) {
 	if err := testcert.WriteFiles(testcert.SelfSigned("127.0.0.1"), files.CertFile, files.KeyFile); err != nil {
 		t.Fatal(err)
 	}
-	on := &SingleSignOn{Issuer: p.URL, ClientID: "millrace", ClientSecret: "s", GroupsClaim: "groups", Groups: map[Role][]string{Operator: {"ops"}, Viewer: {"all"}}}
+	on := &SingleSignOn{Issuer: p.URL, ClientID: "millrace", ClientSecret: "s", GroupsClaim: "groups", Groups: map[adminauth.Role][]string{adminauth.Operator: {"ops"}, adminauth.Viewer: {"all"}}}
 	base := "https" + strings.TrimPrefix(start(t, Options{Token: "t", TLS: files, SignOn: on}), "http")
 	on.URL = base + "/"
 	jar, err := cookiejar.New(nil)

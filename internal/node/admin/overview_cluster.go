@@ -4,27 +4,13 @@ import (
 	"context"
 	"slices"
 	"strings"
+
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 )
 
 // This file merges the overviews of the nodes of a cluster.
 
-// NodeSummary describes one node in the overview of a cluster.
-type NodeSummary struct {
-	Name        string  `json:"name"`
-	Zone        string  `json:"zone,omitempty"`
-	Version     string  `json:"version"`
-	Started     string  `json:"started" format:"date-time"`
-	Ready       bool    `json:"ready"`
-	Clients     uint64  `json:"clients" doc:"Number of connected clients whose sessions the node serves."`
-	Connections uint64  `json:"connections" doc:"Number of open connections to the node."`
-	MessagesIn  float64 `json:"messages_in" doc:"Messages received per second."`
-	MessagesOut float64 `json:"messages_out" doc:"Messages sent per second."`
-	Latency     Latency `json:"latency"`
-	Memory      Memory  `json:"memory"`
-	Disk        Disk    `json:"disk"`
-}
-
-func (a *api) overview(ctx context.Context, in *NodeParam) (o Overview, err error) {
+func (a *api) overview(ctx context.Context, in *adminapi.NodeParam) (o adminapi.Overview, err error) {
 	all, missing, err := callNodes(ctx, &a.NodeComponents, peerCall{method: "Overview", node: in.Node}, &struct{}{}, a.localOverview)
 	if err != nil {
 		return o, err
@@ -33,14 +19,14 @@ func (a *api) overview(ctx context.Context, in *NodeParam) (o Overview, err erro
 		return all[0].value.Overview, nil
 	}
 	own := all[max(0, slices.IndexFunc(all, func(r nodeResponse[nodeOverview]) bool { return r.node == a.Name }))].value
-	o = Overview{
+	o = adminapi.Overview{
 		Node: own.Node, Version: own.Version, Started: own.Started, Now: own.Now, Ready: own.Ready, NotReadyReason: own.NotReadyReason, Disk: own.Disk,
 		Rates: map[string]float64{}, Totals: map[string]uint64{}, Dropped: map[string]uint64{}, Refused: map[string]uint64{},
-		Queues: QueueTotals{Count: own.Queues.Count, Messages: own.Queues.Messages, Bytes: own.Queues.Bytes}, Listeners: []Listener{}, Alarms: []Alarm{}, Missing: missing,
+		Queues: adminapi.QueueTotals{Count: own.Queues.Count, Messages: own.Queues.Messages, Bytes: own.Queues.Bytes}, Listeners: []adminapi.Listener{}, Alarms: []adminapi.Alarm{}, Missing: missing,
 		Standbys: describeStandbys(a.Standbys),
 	}
 	for _, r := range all {
-		o.addNode(r.value)
+		addNodeOverview(&o, r.value)
 	}
 	if in.Node == "" { // a node holds only some replicas
 		o.Queues.Messages, o.Queues.Bytes = o.Queues.GroupMessages, o.Queues.GroupBytes
@@ -49,16 +35,16 @@ func (a *api) overview(ctx context.Context, in *NodeParam) (o Overview, err erro
 			o.Queues.Messages, o.Queues.Bytes = o.Queues.Messages+sum.Depth, o.Queues.Bytes+sum.Bytes
 		}
 	}
-	o.dropMinorityQuorumAlarms()
+	dropMinorityQuorumAlarms(&o)
 	// Put critical alarms first. Alphabetical order achieves that, because "critical" sorts before
 	// "warning".
-	slices.SortStableFunc(o.Alarms, func(x, y Alarm) int { return strings.Compare(x.Severity, y.Severity) })
+	slices.SortStableFunc(o.Alarms, func(x, y adminapi.Alarm) int { return strings.Compare(x.Severity, y.Severity) })
 	return o, nil
 }
 
-// addNode merges one node's overview into o.
-func (o *Overview) addNode(n *nodeOverview) {
-	o.Nodes = append(o.Nodes, NodeSummary{
+// addNodeOverview merges one node's overview into o.
+func addNodeOverview(o *adminapi.Overview, n *nodeOverview) {
+	o.Nodes = append(o.Nodes, adminapi.NodeSummary{
 		Name: n.Node, Zone: n.Zone, Version: n.Version, Started: n.Started, Ready: n.Ready, Clients: n.Clients, Connections: n.Connections,
 		MessagesIn: n.Rates["messages_in"], MessagesOut: n.Rates["messages_out"], Latency: n.Latency, Memory: n.Memory, Disk: n.Disk,
 	})
@@ -70,8 +56,8 @@ func (o *Overview) addNode(n *nodeOverview) {
 	q.Groups, q.GroupMessages, q.GroupBytes = q.Groups+n.Queues.Groups, q.GroupMessages+n.Queues.GroupMessages, q.GroupBytes+n.Queues.GroupBytes
 	// Use the maximum and not the sum, because every node has a copy of the retained messages.
 	o.RetainedMessages, o.RetainedBytes = max(o.RetainedMessages, n.RetainedMessages), max(o.RetainedBytes, n.RetainedBytes)
-	o.Latency = o.Latency.slowest(n.Latency)
-	o.Memory = Memory{o.Memory.Used + n.Memory.Used, o.Memory.Resident + n.Memory.Resident, o.Memory.Limit + n.Memory.Limit}
+	o.Latency = slowestLatency(o.Latency, n.Latency)
+	o.Memory = adminapi.Memory{Used: o.Memory.Used + n.Memory.Used, Resident: o.Memory.Resident + n.Memory.Resident, Limit: o.Memory.Limit + n.Memory.Limit}
 	if n.Disk.Full && !o.Disk.Full || n.Disk.Full == o.Disk.Full && n.Disk.Free < o.Disk.Free {
 		o.Disk = n.Disk
 	}
@@ -80,7 +66,7 @@ func (o *Overview) addNode(n *nodeOverview) {
 	addValues(o.Dropped, n.Dropped)
 	addValues(o.Refused, n.Refused)
 	for _, l := range n.Listeners {
-		at := slices.IndexFunc(o.Listeners, func(other Listener) bool { return other.Name == l.Name })
+		at := slices.IndexFunc(o.Listeners, func(other adminapi.Listener) bool { return other.Name == l.Name })
 		if at < 0 {
 			o.Listeners = append(o.Listeners, l)
 			continue
@@ -92,7 +78,7 @@ func (o *Overview) addNode(n *nodeOverview) {
 		o.Listeners[at].Connections = l.Connections
 	}
 	for _, alarm := range n.Alarms {
-		o.addAlarm(n.Node, alarm)
+		addAlarm(o, n.Node, alarm)
 	}
 }
 
@@ -104,8 +90,8 @@ func addValues[V uint64 | float64](sums, values map[string]V) {
 
 // addAlarm adds an alarm of a node. Several nodes that report the same problem with the same
 // subject share one entry.
-func (o *Overview) addAlarm(node string, alarm Alarm) {
-	at := slices.IndexFunc(o.Alarms, func(other Alarm) bool {
+func addAlarm(o *adminapi.Overview, node string, alarm adminapi.Alarm) {
+	at := slices.IndexFunc(o.Alarms, func(other adminapi.Alarm) bool {
 		return other.Code == alarm.Code && other.Subject == alarm.Subject && (alarm.Subject != "" || other.Text == alarm.Text) && !slices.Contains(other.Nodes, node)
 	})
 	if at < 0 {
@@ -118,8 +104,8 @@ func (o *Overview) addAlarm(node string, alarm Alarm) {
 // dropMinorityQuorumAlarms removes the no_quorum alarms if most responding nodes do not report that
 // alarm. A node that was paused or partitioned raises the alarm briefly after it rejoins, even
 // though the other nodes never lost their quorum.
-func (o *Overview) dropMinorityQuorumAlarms() {
-	isQuorumAlarm := func(a Alarm) bool { return a.Code == "no_quorum" }
+func dropMinorityQuorumAlarms(o *adminapi.Overview) {
+	isQuorumAlarm := func(a adminapi.Alarm) bool { return a.Code == "no_quorum" }
 	reporting := 0
 	for _, a := range o.Alarms {
 		if isQuorumAlarm(a) {

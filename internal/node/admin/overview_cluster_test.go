@@ -1,15 +1,19 @@
 package admin
 
-import "testing"
+import (
+	"testing"
+
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
+)
 
 func TestQuorumAlarmOfAMinorityIsDropped(t *testing.T) {
 	for _, c := range []struct{ responding, reporting, want int }{{3, 1, 0}, {3, 2, 2}, {2, 1, 1}, {1, 1, 1}} {
-		o := Overview{Nodes: make([]NodeSummary, c.responding)}
+		o := adminapi.Overview{Nodes: make([]adminapi.NodeSummary, c.responding)}
 		for i := range c.reporting {
 			name := string(rune('a' + i))
-			o.addAlarm(name, Alarm{Code: "no_quorum", Text: name})
+			addAlarm(&o, name, adminapi.Alarm{Code: "no_quorum", Text: name})
 		}
-		if o.dropMinorityQuorumAlarms(); len(o.Alarms) != c.want {
+		if dropMinorityQuorumAlarms(&o); len(o.Alarms) != c.want {
 			t.Errorf("%+v: got the alarms %v", c, o.Alarms)
 		}
 	}

@@ -9,22 +9,12 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/access"
 	"github.com/millrace-mq/millrace/internal/access/users"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/internal/node/configuration"
 	"github.com/millrace-mq/millrace/internal/store/feature"
 )
 
 // This file reports what a change of passwords does to connected clients.
-
-// AffectedConnections counts the connections of the users that a change concerns.
-type AffectedConnections struct {
-	Closed int `json:"closed_connections,omitempty" doc:"Number of connections that the change has closed, not counting those on nodes that did not respond."`
-	Kept   int `json:"kept_connections,omitempty" doc:"Number of connections that stay open, although their user has a new password."`
-}
-
-// DescribeKeptConnections explains AffectedConnections.Kept.
-func DescribeKeptConnections(count int) string {
-	return fmt.Sprintf(`connections that stay open with a replaced password: %d; "millrace user passwd" closes those of a user`, count)
-}
 
 // adaptToLevel returns what the cluster's feature level allows in place of what.
 func (a *api) adaptToLevel(what users.OldPassword) (users.OldPassword, error) {
@@ -66,7 +56,7 @@ func (nc *NodeComponents) countLogins(ctx context.Context, names []string, onlyO
 }
 
 // countAffected counts the connections that a batch is about to affect.
-func (a *api) countAffected(ctx context.Context, b *users.Batch) AffectedConnections {
+func (a *api) countAffected(ctx context.Context, b *users.Batch) adminapi.AffectedConnections {
 	var closed, kept, rotated []string
 	existing, revokes := a.Users.CopyUsers(), b.OldPassword == users.RevokeOld
 	for i := range b.Rows {
@@ -81,7 +71,7 @@ func (a *api) countAffected(ctx context.Context, b *users.Batch) AffectedConnect
 			rotated = append(rotated, row.Name)
 		}
 	}
-	return AffectedConnections{a.countLogins(ctx, closed, false) + a.countLogins(ctx, rotated, true), a.countLogins(ctx, kept, false)}
+	return adminapi.AffectedConnections{Closed: a.countLogins(ctx, closed, false) + a.countLogins(ctx, rotated, true), Kept: a.countLogins(ctx, kept, false)}
 }
 
 // reviewPasswordFile returns the notes on the connections that a proposal's password file affects.
@@ -111,7 +101,7 @@ func (nc *NodeComponents) reviewPasswordFile(ctx context.Context, p *configurati
 		notes = append(notes, fmt.Sprint("connections that the password file closes: ", n))
 	}
 	if n := nc.countLogins(ctx, kept, false); n > 0 {
-		notes = append(notes, DescribeKeptConnections(n))
+		notes = append(notes, adminapi.DescribeKeptConnections(n))
 	}
 	return notes, nil
 }

@@ -67,11 +67,6 @@ func (h *PeerRPCHandlers) Methods() []mesh.RPCMethod {
 	}
 }
 
-// NodeParam holds the query parameter that restricts a request to one node.
-type NodeParam struct {
-	Node string `query:"node" doc:"Limit the request to this node. By default, the request covers all nodes of a cluster."`
-}
-
 // nodeResponse is one node's response to an RPC.
 type nodeResponse[A any] struct {
 	node  string // name of the node

@@ -13,71 +13,13 @@ import (
 	"github.com/danielgtaylor/huma/v2"
 
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
-	"github.com/millrace-mq/millrace/internal/cluster/replicas"
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/connector"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
+	"github.com/millrace-mq/millrace/internal/node/adminauth"
 	"github.com/millrace-mq/millrace/internal/platform/clock"
 	"github.com/millrace-mq/millrace/internal/queues"
 )
-
-// Queue describes a queue, summed over its partitions.
-type Queue struct {
-	Name       string `json:"name"`
-	Partitions int    `json:"partitions"`
-	Groups     int    `json:"groups"` // consumer groups, excluding stream cursors
-	Consumers  int    `json:"consumers" doc:"Connected members of all consumer groups."`
-	// Rates is nil for a queue without time series; see monitor.MaxChartedQueues.
-	Rates    *QueueRates `json:"rates,omitempty" doc:"Omitted for a queue that has no time series yet, and beyond the first 100 queues."`
-	Messages uint64      `json:"messages"` // messages currently stored
-	// Depth is the number of messages that the slowest consumer group has not settled (finished
-	// processing). The setting max_depth limits it.
-	Depth        uint64 `json:"depth"`
-	Bytes        uint64 `json:"bytes"`
-	PendingBytes uint64 `json:"pending_bytes" doc:"Size of the messages that count against the max_bytes limit, in bytes."`
-	Unmatched    uint64 `json:"unmatched" doc:"Stored messages that the filter of no consumer group matches. They wait for such a group, and are dropped first at a limit."`
-	DiskShare    int64  `json:"disk_share,omitempty" doc:"Size in bytes that the queue can now reach on the responding node, together with the other queues of its creator. Omitted unless max_bytes is auto."`
-	// InFlight is the number of messages that are delivered but not settled, summed over all
-	// consumer groups.
-	InFlight    int    `json:"in_flight"`
-	DeadLetters uint64 `json:"dead_letters"`
-	Dropped     uint64 `json:"dropped"` // messages removed by limits and purges
-	Paused      bool   `json:"paused"`
-	Leaderless  int    `json:"leaderless_partitions,omitempty" doc:"Number of partitions without a leader. Messages in these partitions may not be counted in the other fields."`
-	// Oldest is the time when the oldest remaining message was stored.
-	Oldest string `json:"oldest,omitempty"`
-	// Settings is set only in responses about a single queue. It is nil in lists.
-	Settings *catalog.QueueSettings `json:"settings,omitempty"`
-}
-
-// QueueRates holds the messages per second of a queue, over the last 10 seconds.
-type QueueRates struct {
-	In  float64 `json:"in" doc:"Messages stored."`
-	Out float64 `json:"out" doc:"Messages that all consumer groups have finished, or that were dropped."`
-}
-
-// Replica is the leader's view of a replica.
-type Replica struct {
-	replicas.ReplicaStatus
-	Name string `json:"name" doc:"Name of the node."`
-}
-
-// Partition is a partition of a queue.
-type Partition struct {
-	Partition int  `json:"partition"`
-	Leads     bool `json:"leads"` // whether the responding node is the leader
-	// Leader is the node number of the leader, and LeaderName is its name. These fields and
-	// Replicas are set only in a cluster.
-	Leader     uint64    `json:"leader,omitempty"`
-	LeaderName string    `json:"leader_name,omitempty"`
-	Replicas   []Replica `json:"replicas,omitempty"`
-
-	Start    uint64 `json:"start"` // offset of the oldest stored message
-	End      uint64 `json:"end"`   // offset that the next message will get
-	Depth    uint64 `json:"depth"`
-	Bytes    uint64 `json:"bytes"`
-	InFlight int    `json:"in_flight"`
-	Dropped  uint64 `json:"dropped"`
-}
 
 // newQueue is the body of a request to create a queue.
 type newQueue struct {
@@ -130,15 +72,15 @@ type QueueParams struct {
 
 func (a *api) registerQueueEndpoints() {
 	const q = prefix + "queues"
-	registerJSON(a, endpoint{request: "GET " + q, role: Viewer, summary: "List queues, sorted by name"}, a.listQueues)
-	registerJSON(a, endpoint{request: "POST " + q, role: Admin, summary: "Create a queue; omitted settings default to queues.defaults", status: http.StatusCreated, timeout: longTimeout}, a.createQueue)
-	registerJSON(a, endpoint{request: "GET " + q + "/{queue}", role: Viewer, summary: "Get a queue with its settings"}, a.getQueue)
-	registerJSON(a, endpoint{request: "PATCH " + q + "/{queue}", role: Admin, summary: "Update the queue settings given in the body; the number of partitions cannot be changed"}, a.alterQueue)
-	registerAction(a, endpoint{request: "DELETE " + q + "/{queue}", role: Admin, summary: "Delete a queue and all its messages; a declared queue is replaced with an empty one"}, a.deleteQueue)
-	registerJSON(a, endpoint{request: "POST " + q + "/{queue}/pause", role: Operator, summary: "Pause delivery from a queue; publishes are still accepted"}, a.pause(true))
-	registerJSON(a, endpoint{request: "POST " + q + "/{queue}/resume", role: Operator, summary: "Resume delivery from a queue"}, a.pause(false))
-	registerJSON(a, endpoint{request: "POST " + q + "/{queue}/purge", role: Operator, summary: "Purge all messages currently in a queue"}, a.purge)
-	registerJSON(a, endpoint{request: "GET " + q + "/{queue}/partitions", role: Viewer, summary: "List the partitions of a queue with their offsets, depth and size"}, a.partitions)
+	registerJSON(a, endpoint{request: "GET " + q, role: adminauth.Viewer, summary: "List queues, sorted by name"}, a.listQueues)
+	registerJSON(a, endpoint{request: "POST " + q, role: adminauth.Admin, summary: "Create a queue; omitted settings default to queues.defaults", status: http.StatusCreated, timeout: longTimeout}, a.createQueue)
+	registerJSON(a, endpoint{request: "GET " + q + "/{queue}", role: adminauth.Viewer, summary: "Get a queue with its settings"}, a.getQueue)
+	registerJSON(a, endpoint{request: "PATCH " + q + "/{queue}", role: adminauth.Admin, summary: "Update the queue settings given in the body; the number of partitions cannot be changed"}, a.alterQueue)
+	registerAction(a, endpoint{request: "DELETE " + q + "/{queue}", role: adminauth.Admin, summary: "Delete a queue and all its messages; a declared queue is replaced with an empty one"}, a.deleteQueue)
+	registerJSON(a, endpoint{request: "POST " + q + "/{queue}/pause", role: adminauth.Operator, summary: "Pause delivery from a queue; publishes are still accepted"}, a.pause(true))
+	registerJSON(a, endpoint{request: "POST " + q + "/{queue}/resume", role: adminauth.Operator, summary: "Resume delivery from a queue"}, a.pause(false))
+	registerJSON(a, endpoint{request: "POST " + q + "/{queue}/purge", role: adminauth.Operator, summary: "Purge all messages currently in a queue"}, a.purge)
+	registerJSON(a, endpoint{request: "GET " + q + "/{queue}/partitions", role: adminauth.Viewer, summary: "List the partitions of a queue with their offsets, depth and size"}, a.partitions)
 }
 
 // findQueue returns the named queue, or an error if the name is invalid or unknown.
@@ -153,8 +95,8 @@ func (a *api) findQueue(name string) (*queues.Queue, error) {
 }
 
 // queueSummary sums the status of a queue over its partitions.
-func (a *api) queueSummary(q *queues.Queue) Queue {
-	s := Queue{Name: q.Name, Partitions: len(q.Partitions()), Paused: q.Settings().Paused, DiskShare: q.DiskShare()}
+func (a *api) queueSummary(q *queues.Queue) adminapi.Queue {
+	s := adminapi.Queue{Name: q.Name, Partitions: len(q.Partitions()), Paused: q.Settings().Paused, DiskShare: q.DiskShare()}
 	oldest := int64(0)
 	for _, p := range q.Partitions() {
 		if p.LacksLeader() {
@@ -179,7 +121,7 @@ func (a *api) queueSummary(q *queues.Queue) Queue {
 		s.Groups, s.Consumers = max(s.Groups, groups), max(s.Consumers, consumers)
 	}
 	if in, out, ok := a.Monitor.QueueRates(q.Name); ok {
-		s.Rates = &QueueRates{in, out}
+		s.Rates = &adminapi.QueueRates{In: in, Out: out}
 	}
 	s.Oldest = a.optionalDate(oldest)
 	if letters := a.Queues.Find([]byte(q.Name + catalog.DeadLetterSuffix)); letters != nil && !catalog.IsDeadLetterQueue(q.Name) {
@@ -191,13 +133,13 @@ func (a *api) queueSummary(q *queues.Queue) Queue {
 	return s
 }
 
-func (a *api) listQueues(ctx context.Context, in *Paging) (Page[Queue], error) {
+func (a *api) listQueues(ctx context.Context, in *Paging) (adminapi.Page[adminapi.Queue], error) {
 	all := a.Queues.Queues()
 	if t := callerFromContext(ctx).tenant; t != "" {
 		all = slices.DeleteFunc(slices.Clone(all), func(q *queues.Queue) bool { return !ownsQueue(t, q.Name) })
 	}
 	some := paginate(all, in, func(q *queues.Queue) string { return q.Name })
-	page := Page[Queue]{Items: make([]Queue, 0, len(some.Items)), Next: some.Next}
+	page := adminapi.Page[adminapi.Queue]{Items: make([]adminapi.Queue, 0, len(some.Items)), Next: some.Next}
 	for _, q := range some.Items {
 		page.Items = append(page.Items, a.queueSummary(q))
 	}
@@ -205,14 +147,14 @@ func (a *api) listQueues(ctx context.Context, in *Paging) (Page[Queue], error) {
 }
 
 // queueDetail returns the summary of a queue together with its settings.
-func (a *api) queueDetail(q *queues.Queue) Queue {
+func (a *api) queueDetail(q *queues.Queue) adminapi.Queue {
 	s := a.queueSummary(q)
 	settings := *q.Settings()
 	s.Settings = &settings
 	return s
 }
 
-func (a *api) getQueue(_ context.Context, in *QueueParams) (out Queue, err error) {
+func (a *api) getQueue(_ context.Context, in *QueueParams) (out adminapi.Queue, err error) {
 	q, err := a.findQueue(in.Queue)
 	if err != nil {
 		return out, err
@@ -223,7 +165,7 @@ func (a *api) getQueue(_ context.Context, in *QueueParams) (out Queue, err error
 func (a *api) createQueue(ctx context.Context, in *struct {
 	Confirm bool `query:"confirm" doc:"Whether to create the queue even if a capture filter shows topics to consumers that may not read them."`
 	Body    newQueue
-}) (out Queue, err error) {
+}) (out adminapi.Queue, err error) {
 	if err := catalog.CheckName(in.Body.Name); err != nil {
 		return out, err
 	}
@@ -249,7 +191,7 @@ func (a *api) alterQueue(ctx context.Context, in *struct {
 	QueueParams
 	Confirm bool `query:"confirm" doc:"Whether to add a capture filter that shows topics to consumers that may not read them, and to change a declared queue even if that drops messages or removes a capture filter."`
 	Body    settings
-}) (Queue, error) {
+}) (adminapi.Queue, error) {
 	callerFromContext(ctx).addAuditField("settings", truncate(string(in.Body.raw), maxEventText))
 	r := a.Replicas.Table().FindQueue(in.Queue)
 	if r == nil || r.Declaration == nil || in.Queue == catalog.History {
@@ -264,20 +206,20 @@ func (a *api) alterQueue(ctx context.Context, in *struct {
 	// resuming change the queue directly.
 	next := catalog.QueueSettings{Queue: r.Settings.Clone()}
 	if err := in.Body.applyTo(&next); err != nil {
-		return Queue{}, err
+		return adminapi.Queue{}, err
 	}
 	paused := next.Paused
 	next.Paused = r.Settings.Paused
 	values := config.DeclareQueue(r.Name, &r.Settings.Queue, &next.Queue)
 	if name, ok := strings.CutPrefix(r.Name, connector.QueueOf("")); ok && len(values) > 0 && a.Config.Read().Settings["connectors."+name] != "" {
-		return Queue{}, ReadOnly("connector %s defines this queue; change the settings in connectors.%[1]s", name)
+		return adminapi.Queue{}, ReadOnly("connector %s defines this queue; change the settings in connectors.%[1]s", name)
 	}
 	if len(values) > 0 {
 		// As for an undeclared queue, the request itself confirms the risks of the change. Only a
 		// change of the capture filters, or one that loses messages, needs in.Confirm.
 		keepsCaptures := slices.Equal(next.Capture, r.Settings.Capture)
 		if err := a.setKeys(ctx, confirmationOf(in.Confirm, keepsCaptures), values); err != nil {
-			return Queue{}, err
+			return adminapi.Queue{}, err
 		}
 	}
 	if paused != r.Settings.Paused {
@@ -286,8 +228,8 @@ func (a *api) alterQueue(ctx context.Context, in *struct {
 	return a.getQueue(ctx, &in.QueueParams)
 }
 
-func (a *api) pause(paused bool) func(context.Context, *QueueParams) (Queue, error) {
-	return func(ctx context.Context, in *QueueParams) (Queue, error) {
+func (a *api) pause(paused bool) func(context.Context, *QueueParams) (adminapi.Queue, error) {
+	return func(ctx context.Context, in *QueueParams) (adminapi.Queue, error) {
 		return a.updateQueueSettings(ctx, in.Queue, func(s *catalog.QueueSettings) error {
 			s.Paused = paused
 			return nil
@@ -297,7 +239,7 @@ func (a *api) pause(paused bool) func(context.Context, *QueueParams) (Queue, err
 
 // updateQueueSettings calls the function lay to modify a copy of the queue's settings. It then
 // validates and applies the result.
-func (a *api) updateQueueSettings(ctx context.Context, name string, lay func(*catalog.QueueSettings) error) (out Queue, err error) {
+func (a *api) updateQueueSettings(ctx context.Context, name string, lay func(*catalog.QueueSettings) error) (out adminapi.Queue, err error) {
 	defer a.beginUpdate()()
 	for {
 		out, err = a.tryQueueUpdate(ctx, name, lay)
@@ -311,7 +253,7 @@ func (a *api) updateQueueSettings(ctx context.Context, name string, lay func(*ca
 const outdatedRetryDelay = 20 * time.Millisecond
 
 // tryQueueUpdate makes one attempt of updateQueueSettings.
-func (a *api) tryQueueUpdate(ctx context.Context, name string, lay func(*catalog.QueueSettings) error) (out Queue, err error) {
+func (a *api) tryQueueUpdate(ctx context.Context, name string, lay func(*catalog.QueueSettings) error) (out adminapi.Queue, err error) {
 	q, err := a.findQueue(name)
 	if err != nil {
 		return out, err
@@ -346,15 +288,10 @@ func (a *api) deleteQueue(ctx context.Context, in *QueueParams) error {
 	return a.Queues.Delete(ctx, q.Name)
 }
 
-// Purged is the response to a purge request.
-type Purged struct {
-	Dropped uint64 `json:"dropped"`
-}
-
 func (a *api) purge(ctx context.Context, in *struct {
 	QueueParams
 	Unmatched bool `query:"unmatched" doc:"Purge only the messages that no consumer group matches."`
-}) (out Purged, err error) {
+}) (out adminapi.Purged, err error) {
 	q, err := a.findQueue(in.Queue)
 	if err != nil {
 		return out, err
@@ -365,11 +302,11 @@ func (a *api) purge(ctx context.Context, in *struct {
 	return purgeQueue(ctx, q)
 }
 
-func purgeQueue(ctx context.Context, q *queues.Queue) (Purged, error) {
+func purgeQueue(ctx context.Context, q *queues.Queue) (adminapi.Purged, error) {
 	return awaitPurge(ctx, q.Purge)
 }
 
-func awaitPurge(ctx context.Context, purge func(done func(dropped uint64, err error))) (out Purged, err error) {
+func awaitPurge(ctx context.Context, purge func(done func(dropped uint64, err error))) (out adminapi.Purged, err error) {
 	type outcome struct {
 		dropped uint64
 		err     error
@@ -379,7 +316,7 @@ func awaitPurge(ctx context.Context, purge func(done func(dropped uint64, err er
 	select {
 	case o := <-outcomes:
 		callerFromContext(ctx).addAuditField("messages", o.dropped)
-		return Purged{o.dropped}, o.err
+		return adminapi.Purged{Dropped: o.dropped}, o.err
 	case <-ctx.Done():
 		return out, context.Cause(ctx)
 	}
@@ -389,24 +326,24 @@ func (a *api) partitions(_ context.Context, in *struct {
 	QueueParams
 	After int `query:"after" minimum:"-1" maximum:"2147483647" default:"-1" doc:"Pagination cursor: the number of the last partition on the previous page."`
 	LimitParam
-}) (page Page[Partition], err error) {
+}) (page adminapi.Page[adminapi.Partition], err error) {
 	q, err := a.findQueue(in.Queue)
 	if err != nil {
 		return page, err
 	}
-	page.Items = []Partition{}
+	page.Items = []adminapi.Partition{}
 	for n := in.After + 1; n < len(q.Partitions()); n++ {
 		if len(page.Items) == in.Limit {
 			page.Next = strconv.Itoa(n - 1)
 			break
 		}
 		s := q.Partitions()[n].Status()
-		p := Partition{Partition: s.Partition, Leads: q.Partitions()[n].Leads(), Leader: s.Leader, Start: s.Start, End: s.End, Depth: s.Depth, Bytes: s.Bytes, Dropped: s.Dropped}
+		p := adminapi.Partition{Partition: s.Partition, Leads: q.Partitions()[n].Leads(), Leader: s.Leader, Start: s.Start, End: s.End, Depth: s.Depth, Bytes: s.Bytes, Dropped: s.Dropped}
 		if s.Leader != 0 {
 			p.LeaderName = a.Monitor.NodeName(s.Leader)
 		}
 		for _, r := range s.Replicas {
-			p.Replicas = append(p.Replicas, Replica{r, a.Monitor.NodeName(r.Node)})
+			p.Replicas = append(p.Replicas, adminapi.Replica{ReplicaStatus: r, Name: a.Monitor.NodeName(r.Node)})
 		}
 		for _, g := range s.Groups {
 			p.InFlight += g.Leased

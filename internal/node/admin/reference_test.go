@@ -9,6 +9,8 @@ import (
 	"testing"
 
 	"github.com/danielgtaylor/huma/v2"
+
+	"github.com/millrace-mq/millrace/internal/node/adminauth"
 )
 
 //go:generate go test -run ^TestReferenceIsCurrent$ -update
@@ -38,7 +40,7 @@ func operations() []*huma.Operation {
 // roleOf returns the role that an operation requires.
 func roleOf(o *huma.Operation) string {
 	if len(o.Security) == 0 {
-		return Anyone.String()
+		return adminauth.Anyone.String()
 	}
 	return o.Security[0]["token"][0]
 }

@@ -5,41 +5,12 @@ import (
 	"context"
 	"strings"
 
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
+	"github.com/millrace-mq/millrace/internal/node/adminauth"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/protocol/retained"
 	"github.com/millrace-mq/millrace/topic"
 )
-
-// Level is one level of the tree of topics that have retained messages.
-type Level struct {
-	Level    string `json:"level"`
-	Topic    string `json:"topic" doc:"Topic path up to and including this level."`
-	Retained bool   `json:"retained" doc:"Whether this exact topic has a retained message."`
-	Below    bool   `json:"below" doc:"Whether there are retained messages at deeper levels."`
-}
-
-// RetainedTopic is a retained message in a list.
-type RetainedTopic struct {
-	Topic   string `json:"topic"`
-	QoS     int    `json:"qos"`
-	Bytes   int    `json:"bytes" doc:"Size of the topic, properties and payload, in bytes."`
-	Time    string `json:"time,omitempty" format:"date-time" doc:"When the message was published. Omitted if it was imported, or stored by an earlier version."`
-	Expires string `json:"expires,omitempty" format:"date-time"`
-}
-
-// RetainedMessage is a retained message with its payload and properties.
-type RetainedMessage struct {
-	RetainedTopic
-	Payload       *string     `json:"payload,omitempty" doc:"Payload as text. If it is not valid UTF-8, payload_base64 is set instead."`
-	PayloadBase64 []byte      `json:"payload_base64,omitempty"`
-	Properties    *Properties `json:"properties,omitempty"`
-}
-
-// Cleared is the result of clearing retained messages.
-type Cleared struct {
-	Cleared int  `json:"cleared"`
-	Left    bool `json:"left" doc:"Whether more matching messages may remain. If so, repeat the request."`
-}
 
 // maxClearedPerRequest is the maximum number of retained messages that one request clears.
 const maxClearedPerRequest = 10_000
@@ -50,16 +21,16 @@ const maxScannedPerRequest = 50_000
 
 func (a *api) registerRetainedEndpoints() {
 	const r = prefix + "retained"
-	registerJSON(a, endpoint{request: "GET " + r, role: Viewer, summary: "List one level of the topic tree of retained messages"}, a.listRetainedLevels)
-	registerJSON(a, endpoint{request: "GET " + r + "/messages", role: Viewer, summary: "List the retained messages that match a topic filter, with their payloads, in no particular order"}, a.listRetained)
-	registerJSON(a, endpoint{request: "GET " + r + "/message", role: Viewer, summary: "Get the retained message of a topic"}, a.retainedMessage)
-	registerJSON(a, endpoint{request: "DELETE " + r, role: Operator, summary: "Clear retained messages that match a topic filter, up to 10,000 per request"}, a.clearRetained)
+	registerJSON(a, endpoint{request: "GET " + r, role: adminauth.Viewer, summary: "List one level of the topic tree of retained messages"}, a.listRetainedLevels)
+	registerJSON(a, endpoint{request: "GET " + r + "/messages", role: adminauth.Viewer, summary: "List the retained messages that match a topic filter, with their payloads, in no particular order"}, a.listRetained)
+	registerJSON(a, endpoint{request: "GET " + r + "/message", role: adminauth.Viewer, summary: "Get the retained message of a topic"}, a.retainedMessage)
+	registerJSON(a, endpoint{request: "DELETE " + r, role: adminauth.Operator, summary: "Clear retained messages that match a topic filter, up to 10,000 per request"}, a.clearRetained)
 }
 
 func (a *api) listRetainedLevels(_ context.Context, in *struct {
 	Under string `query:"under" doc:"Topic prefix with a trailing slash, such as home/. Use / for topics whose first level is empty. If omitted, lists the first level."`
 	Paging
-}) (page Page[Level], err error) {
+}) (page adminapi.Page[adminapi.Level], err error) {
 	if in.Under != "" && !strings.HasSuffix(in.Under, "/") {
 		return page, Invalid("parameter 'under': %q does not end with /", in.Under)
 	}
@@ -73,9 +44,9 @@ func (a *api) listRetainedLevels(_ context.Context, in *struct {
 		}
 		after = &name
 	}
-	list := []Level{}
+	list := []adminapi.Level{}
 	for _, l := range a.Broker.Retained.Store().Levels(in.Under, after, in.Limit+1) {
-		list = append(list, Level{Level: l.Name, Topic: in.Under + l.Name, Retained: l.Retained, Below: l.Below})
+		list = append(list, adminapi.Level{Level: l.Name, Topic: in.Under + l.Name, Retained: l.Retained, Below: l.Below})
 	}
 	page.Items = list[:min(in.Limit, len(list))]
 	if len(list) > in.Limit {
@@ -113,7 +84,7 @@ func (a *api) listRetained(ctx context.Context, in *struct {
 	FilterParams
 	Paging
 	Payloads bool `query:"payloads" default:"true" doc:"Whether to return payloads and properties. A page then ends early once it holds 1 MiB of messages."`
-}) (page Page[RetainedMessage], err error) {
+}) (page adminapi.Page[adminapi.RetainedMessage], err error) {
 	if err := in.check(); err != nil {
 		return page, err
 	}
@@ -129,7 +100,7 @@ func (a *api) listRetained(ctx context.Context, in *struct {
 	if !isValid {
 		return page, Invalid(`invalid cursor %q in parameter "after"; use the value of "next" from the previous page`, in.After)
 	}
-	page.Items = []RetainedMessage{}
+	page.Items = []adminapi.RetainedMessage{}
 	found, size := make([]retained.WalkResult, in.Limit+1), 0
 	for ctx.Err() == nil {
 		n, done := c.Find(maxScannedPerRequest, found)
@@ -156,22 +127,22 @@ func (a *api) listRetained(ctx context.Context, in *struct {
 }
 
 // describeRetained converts m to the names that who uses. The result may alias the bytes of m.
-func (a *api) describeRetained(who *caller, m *message.Message, withPayload bool) (out RetainedMessage) {
+func (a *api) describeRetained(who *caller, m *message.Message, withPayload bool) (out adminapi.RetainedMessage) {
 	t := who.userTenant()
 	inTopic, inProps := t.Overhead(m)
-	out.RetainedTopic = RetainedTopic{
+	out.RetainedTopic = adminapi.RetainedTopic{
 		Topic: string(t.LocalTopic(m.Topic)), QoS: int(m.QoS), Bytes: m.Size() - inTopic - inProps, Time: a.optionalDate(m.Stamp.Time()), Expires: a.optionalDate(m.Expires),
 	}
 	if withPayload {
 		out.Properties = PropertiesIn(message.AppendWithoutPath(nil, t.AppendLocalProps(nil, m.Props)))
-		out.Payload, out.PayloadBase64 = PayloadOf(m.Payload)
+		out.Payload, out.PayloadBase64 = adminapi.PayloadOf(m.Payload)
 	}
 	return out
 }
 
 func (a *api) retainedMessage(ctx context.Context, in *struct {
 	Topic string `query:"topic" required:"true"`
-}) (out RetainedMessage, err error) {
+}) (out adminapi.RetainedMessage, err error) {
 	who, notFound := callerFromContext(ctx), NotFound("%q has no retained message", in.Topic)
 	if topic.ValidateName([]byte(in.Topic), 0) != nil {
 		return out, notFound
@@ -193,7 +164,7 @@ func (a *api) retainedMessage(ctx context.Context, in *struct {
 	return out, nil
 }
 
-func (a *api) clearRetained(ctx context.Context, in *FilterParams) (out Cleared, err error) {
+func (a *api) clearRetained(ctx context.Context, in *FilterParams) (out adminapi.Cleared, err error) {
 	if err := in.check(); err != nil {
 		return out, err
 	}
@@ -201,7 +172,7 @@ func (a *api) clearRetained(ctx context.Context, in *FilterParams) (out Cleared,
 	if err == nil && a.Member != nil {
 		a.awaitForwarded(ctx)
 	}
-	out = Cleared{Cleared: cleared, Left: !done}
+	out = adminapi.Cleared{Cleared: cleared, Left: !done}
 	callerFromContext(ctx).addAuditField("filter", in.Filter)
 	callerFromContext(ctx).addAuditField("messages", out.Cleared)
 	return out, err

@@ -11,32 +11,12 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/broker/routing"
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/internal/node/membership"
 	"github.com/millrace-mq/millrace/internal/platform/clock"
 )
 
-// MaxComparedBuckets limits how many buckets of retained messages are compared topic by topic.
-// Topics are divided into buckets, and only the buckets that differ between nodes need this
-// comparison.
-const MaxComparedBuckets = 16
-
-// RetainedCheck is the result of comparing retained messages across nodes.
-type RetainedCheck struct {
-	// Topics are divided into 256 buckets. DifferingBuckets is the number of buckets whose retained
-	// messages differ between nodes. Differ lists the differing topics from at most
-	// MaxComparedBuckets of those buckets.
-	DifferingBuckets int                  `json:"parts"`
-	Differ           []RetainedDifference `json:"differ"`
-	Problems         []string             `json:"problems" doc:"Error messages for the nodes whose retained messages could not be compared."`
-}
-
-// RetainedDifference is a topic whose retained message differs between nodes.
-type RetainedDifference struct {
-	Topic string   `json:"topic"`
-	Nodes []uint64 `json:"nodes" doc:"Numbers of the nodes that do not have the newest retained message for this topic."`
-}
-
-func (a *api) compareRetained(ctx context.Context, _ *struct{}) (out RetainedCheck, err error) {
+func (a *api) compareRetained(ctx context.Context, _ *struct{}) (out adminapi.RetainedCheck, err error) {
 	if a.Member == nil {
 		return out, errNotClustered
 	}
@@ -74,8 +54,8 @@ const recheckDelay = 2 * time.Second
 
 // checkRetained compares the retained messages of all nodes: first by bucket digest, then topic by
 // topic in the buckets that differ.
-func (nc *NodeComponents) checkRetained(ctx context.Context) (*RetainedCheck, error) {
-	c := &RetainedCheck{Differ: []RetainedDifference{}, Problems: []string{}}
+func (nc *NodeComponents) checkRetained(ctx context.Context) (*adminapi.RetainedCheck, error) {
+	c := &adminapi.RetainedCheck{Differ: []adminapi.RetainedDifference{}, Problems: []string{}}
 	sums := nc.broadcastRetainedRPC(ctx, c, &retainedRPCRequest{})
 	var which []int
 	for _, a := range sums {
@@ -90,7 +70,7 @@ func (nc *NodeComponents) checkRetained(ctx context.Context) (*RetainedCheck, er
 		return c, nil
 	}
 	c.DifferingBuckets = len(which)
-	which = which[:min(len(which), MaxComparedBuckets)]
+	which = which[:min(len(which), adminapi.MaxComparedBuckets)]
 	before := retainedDifferences(nc.broadcastRetainedRPC(ctx, nil, &retainedRPCRequest{which}))
 	if !clock.Sleep(ctx, recheckDelay) {
 		return nil, context.Cause(ctx)
@@ -103,13 +83,13 @@ func (nc *NodeComponents) checkRetained(ctx context.Context) (*RetainedCheck, er
 	if len(c.Differ) == 0 {
 		c.DifferingBuckets = 0 // the differences were messages still in flight
 	}
-	slices.SortFunc(c.Differ, func(a, b RetainedDifference) int { return cmp.Compare(a.Topic, b.Topic) })
+	slices.SortFunc(c.Differ, func(a, b adminapi.RetainedDifference) int { return cmp.Compare(a.Topic, b.Topic) })
 	return c, nil
 }
 
 // broadcastRetainedRPC sends q to all nodes and returns the responses by node number. If c is not
 // nil, it adds failures to c.Problems.
-func (nc *NodeComponents) broadcastRetainedRPC(ctx context.Context, c *RetainedCheck, q *retainedRPCRequest) map[uint64]*retainedRPCResponse {
+func (nc *NodeComponents) broadcastRetainedRPC(ctx context.Context, c *adminapi.RetainedCheck, q *retainedRPCRequest) map[uint64]*retainedRPCResponse {
 	all := map[uint64]*retainedRPCResponse{}
 	for _, n := range nc.Member.Nodes() {
 		a, err := nc.callRetainedRPC(ctx, &n, q)
@@ -161,8 +141,8 @@ func retainedDifferences(all map[uint64]*retainedRPCResponse) map[string]map[uin
 
 // describeDifference lists the nodes that lack the newest message of a topic. If versions are
 // equal, the message on the lowest-numbered node counts as the newest.
-func describeDifference(topic string, of map[uint64]routing.RetainedVersion) RetainedDifference {
-	d := RetainedDifference{Topic: topic}
+func describeDifference(topic string, of map[uint64]routing.RetainedVersion) adminapi.RetainedDifference {
+	d := adminapi.RetainedDifference{Topic: topic}
 	numbers := slices.Sorted(maps.Keys(of))
 	newest := slices.MaxFunc(numbers, func(a, b uint64) int { return cmp.Or(cmp.Compare(of[a].Version, of[b].Version), cmp.Compare(b, a)) })
 	for _, n := range numbers {

@@ -8,21 +8,16 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/history"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/internal/node/historyservice"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/protocol/retained"
 )
 
-// RetainedAt lists the retained messages at a point in time.
-type RetainedAt struct {
-	Page[PastMessage]
-	Gaps []Gap `json:"gaps,omitempty" doc:"Gaps in the history since the requested time. A retained message that was cleared during a gap is missing from the list."`
-}
-
 func (a *api) retainedAt(ctx context.Context, in *struct {
 	FilterParams
 	At time.Time `query:"at" doc:"Point in time to query. Defaults to now."`
-}) (out RetainedAt, err error) {
+}) (out adminapi.RetainedAt, err error) {
 	if err := in.check(); err != nil {
 		return out, err
 	}
@@ -30,9 +25,9 @@ func (a *api) retainedAt(ctx context.Context, in *struct {
 	if errors.Is(err, history.ErrTooManyRetained) {
 		return out, Invalid("parameter 'filter' matches more than %d MiB of retained messages; use a narrower filter", history.MaxRetainedAtBytes>>20)
 	}
-	out.Items, out.Gaps = make([]PastMessage, len(values)), a.describeGaps(gaps)
+	out.Items, out.Gaps = make([]adminapi.PastMessage, len(values)), a.describeGaps(gaps)
 	for i, v := range values {
-		out.Items[i] = (PastMessage{Topic: v.Topic, Unknown: v.Unknown})
+		out.Items[i] = (adminapi.PastMessage{Topic: v.Topic, Unknown: v.Unknown})
 		if v.Message != nil {
 			out.Items[i] = a.describeHistoryMessage(v.Message)
 		}

@@ -1,25 +1,30 @@
 package admin
 
-import "net/http"
+import (
+	"net/http"
+
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
+	"github.com/millrace-mq/millrace/internal/node/adminauth"
+)
 
 // router routes the requests of the admin listener. It accepts only routes that declare a role.
 type router struct {
 	mux   *http.ServeMux
 	o     *Options
-	roles map[string]Role // minimum role, by pattern
+	roles map[string]adminauth.Role // minimum role, by pattern
 }
 
 func newRouter(o *Options) *router {
-	return &router{mux: http.NewServeMux(), o: o, roles: map[string]Role{}}
+	return &router{mux: http.NewServeMux(), o: o, roles: map[string]adminauth.Role{}}
 }
 
 // handle registers a route outside the API's endpoints, and requires at least the given role.
-func (rt *router) handle(pattern string, least Role, next http.HandlerFunc) {
+func (rt *router) handle(pattern string, least adminauth.Role, next http.HandlerFunc) {
 	rt.roles[pattern] = least
 	rt.mux.Handle(pattern, http.MaxBytesHandler(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if least != Anyone {
+		if least != adminauth.Anyone {
 			if _, err := rt.o.authorize(r, least); err != nil {
-				err.(*Failure).write(w)
+				writeFailure(w, err.(*adminapi.Failure))
 				return
 			}
 		}

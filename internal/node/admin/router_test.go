@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/millrace-mq/millrace/internal/access"
+	"github.com/millrace-mq/millrace/internal/node/adminauth"
 )
 
 // publicRoutes lists the only routes that need no authentication.
@@ -23,14 +24,14 @@ func TestEveryRouteEnforcesItsRole(t *testing.T) {
 	for _, adminToken := range []string{"admin", ""} {
 		rt := routes(Options{
 			Token: adminToken, OperatorToken: "operator", ViewerToken: "viewer", Pprof: true, SignOn: new(SingleSignOn), Metrics: http.NotFoundHandler(),
-			Log: slog.New(slog.DiscardHandler), logins: new(loginSessions), guesses: access.NewGuessLimiter(),
+			Log: slog.New(slog.DiscardHandler), logins: new(adminauth.LoginSessions), guesses: access.NewGuessLimiter(),
 		})
-		if len(rt.roles) < 50 || rt.roles["/debug/pprof/"] != Admin {
+		if len(rt.roles) < 50 || rt.roles["/debug/pprof/"] != adminauth.Admin {
 			t.Fatalf("routes: %v", rt.roles)
 		}
 		for pattern, least := range rt.roles {
 			public := slices.Contains(publicRoutes, pattern) || pattern == "GET /metrics" && adminToken == ""
-			if public != (least == Anyone) {
+			if public != (least == adminauth.Anyone) {
 				t.Errorf("%s requires the role %s; declare a role, or add the route to publicRoutes", pattern, least)
 			}
 			method, path, ok := strings.Cut(pattern, " ")
@@ -39,7 +40,7 @@ func TestEveryRouteEnforcesItsRole(t *testing.T) {
 			}
 			for role := range least {
 				r, w, want := httptest.NewRequest(method, regexp.MustCompile(`\{.*?\}`).ReplaceAllString(path, "x"), nil), httptest.NewRecorder(), 401
-				if role > Anyone {
+				if role > adminauth.Anyone {
 					r.Header.Set("Authorization", "Bearer "+role.String())
 					want = 403
 				}

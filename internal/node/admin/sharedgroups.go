@@ -7,50 +7,30 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/config"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
+	"github.com/millrace-mq/millrace/internal/node/adminauth"
 	"github.com/millrace-mq/millrace/internal/queues"
 )
 
-// SharedGroup describes a shared subscription group that has a backlog.
-type SharedGroup struct {
-	Name        string `json:"name" doc:"The subscription's filter, $share/GROUP/FILTER. That of a tenant has global names. $share/GROUP$dlq/FILTER holds the group's dead letters."`
-	Members     int    `json:"members" doc:"Sessions that have the subscription, connected or not."`
-	Connected   int    `json:"connected" doc:"Members that are connected."`
-	Depth       uint64 `json:"depth" doc:"Messages in the backlog, including those in flight."`
-	InFlight    int    `json:"in_flight"`
-	Bytes       uint64 `json:"bytes"`
-	MaxMessages int    `json:"max_messages" doc:"Depth at which the oldest messages are dropped. 0: no limit."`
-	MaxBytes    int64  `json:"max_bytes" doc:"Size at which the oldest messages are dropped. 0: no fixed limit."`
-	DiskShare   int64  `json:"disk_share,omitempty" doc:"Size in bytes that the backlog can now reach, together with the other backlogs and queues of its creator. Omitted unless limits.max_group_backlog_bytes is auto."`
-	Dropped     uint64 `json:"dropped" doc:"Messages that limits and purges have removed."`
-	Oldest      string `json:"oldest,omitempty" doc:"Time at which the oldest message was stored."`
-	Expires     string `json:"expires,omitempty" doc:"Time at which the backlog is deleted unless a client subscribes. Omitted while the group has members, and if nothing ends the backlog."`
-	Leaderless  bool   `json:"leaderless,omitempty" doc:"Whether the backlog, or a part of it, has no leader. The other fields may then be outdated."`
-}
-
-// SharedGroupName selects a group.
-type SharedGroupName struct {
-	Name string `json:"name" doc:"The subscription's filter, $share/GROUP/FILTER."`
-}
-
 func (a *api) registerSharedGroupEndpoints() {
 	const g = prefix + "shared-groups"
-	registerJSON(a, endpoint{request: "GET " + g, role: Viewer, summary: "List the shared subscription groups that have a backlog"}, a.listSharedGroups)
-	registerJSON(a, endpoint{request: "POST " + g + "/purge", role: Operator, summary: "Purge the backlog of a shared subscription group"}, a.purgeSharedGroup)
-	registerJSON(a, endpoint{request: "POST " + g + "/delete", role: Operator, summary: "Delete the backlog of a shared subscription group that has no subscriber"}, a.deleteSharedGroup)
-	registerJSON(a, endpoint{request: "POST " + g + "/redrive", role: Operator, summary: "Move up to 10,000 dead letters of a shared subscription group back to its backlog"}, a.redriveSharedGroup)
+	registerJSON(a, endpoint{request: "GET " + g, role: adminauth.Viewer, summary: "List the shared subscription groups that have a backlog"}, a.listSharedGroups)
+	registerJSON(a, endpoint{request: "POST " + g + "/purge", role: adminauth.Operator, summary: "Purge the backlog of a shared subscription group"}, a.purgeSharedGroup)
+	registerJSON(a, endpoint{request: "POST " + g + "/delete", role: adminauth.Operator, summary: "Delete the backlog of a shared subscription group that has no subscriber"}, a.deleteSharedGroup)
+	registerJSON(a, endpoint{request: "POST " + g + "/redrive", role: adminauth.Operator, summary: "Move up to 10,000 dead letters of a shared subscription group back to its backlog"}, a.redriveSharedGroup)
 }
 
 func (a *api) listSharedGroups(_ context.Context, in *struct {
 	Search string `query:"search" doc:"Only groups whose name contains this text."`
 	Paging
-}) (Page[SharedGroup], error) {
+}) (adminapi.Page[adminapi.SharedGroup], error) {
 	all := slices.DeleteFunc(a.Queues.Backlogs(), func(q *queues.Queue) bool { return !strings.Contains(q.Name, in.Search) })
 	some := paginate(all, &in.Paging, func(q *queues.Queue) string { return q.Name })
-	page := Page[SharedGroup]{Items: make([]SharedGroup, 0, len(some.Items)), Next: some.Next}
+	page := adminapi.Page[adminapi.SharedGroup]{Items: make([]adminapi.SharedGroup, 0, len(some.Items)), Next: some.Next}
 	var names []string
 	for _, q := range some.Items {
 		s, limits := q.Total((*queues.Partition).Status), q.Settings()
-		g := SharedGroup{
+		g := adminapi.SharedGroup{
 			Name: q.Name, Depth: s.Depth, Bytes: s.PendingBytes, MaxMessages: limits.MaxDepth, MaxBytes: int64(config.Or(limits.MaxBytes, 0)), DiskShare: q.DiskShare(),
 			Dropped: s.Dropped, Oldest: a.optionalDate(s.Oldest), Leaderless: slices.ContainsFunc(q.Partitions(), (*queues.Partition).LacksLeader),
 			Expires: a.optionalDate(a.Queues.BacklogExpiry(q.Name)),
@@ -79,32 +59,32 @@ func (a *api) findBacklog(ctx context.Context, name string) (*queues.Queue, erro
 	return q, nil
 }
 
-func (a *api) purgeSharedGroup(ctx context.Context, in *struct{ Body SharedGroupName }) (Purged, error) {
+func (a *api) purgeSharedGroup(ctx context.Context, in *struct{ Body adminapi.SharedGroupName }) (adminapi.Purged, error) {
 	q, err := a.findBacklog(ctx, in.Body.Name)
 	if err != nil {
-		return Purged{}, err
+		return adminapi.Purged{}, err
 	}
 	return purgeQueue(ctx, q)
 }
 
-func (a *api) deleteSharedGroup(ctx context.Context, in *struct{ Body SharedGroupName }) (Purged, error) {
+func (a *api) deleteSharedGroup(ctx context.Context, in *struct{ Body adminapi.SharedGroupName }) (adminapi.Purged, error) {
 	q, err := a.findBacklog(ctx, in.Body.Name)
 	if err != nil {
-		return Purged{}, err
+		return adminapi.Purged{}, err
 	}
 	depth := q.Total((*queues.Partition).Status).Depth
 	callerFromContext(ctx).addAuditField("messages", depth)
-	return Purged{depth}, a.Queues.DeleteUnusedBacklog(ctx, q)
+	return adminapi.Purged{Dropped: depth}, a.Queues.DeleteUnusedBacklog(ctx, q)
 }
 
-func (a *api) redriveSharedGroup(ctx context.Context, in *struct{ Body SharedGroupName }) (Redriven, error) {
+func (a *api) redriveSharedGroup(ctx context.Context, in *struct{ Body adminapi.SharedGroupName }) (adminapi.Redriven, error) {
 	source := catalog.SourceOf(in.Body.Name)
 	q := a.Queues.FindBacklog(catalog.DeadLetterQueueOf(source))
 	switch {
 	case q == nil:
-		return Redriven{}, NotFound("no shared subscription group %s has dead letters; to list the groups, run `millrace group list`", source)
+		return adminapi.Redriven{}, NotFound("no shared subscription group %s has dead letters; to list the groups, run `millrace group list`", source)
 	case a.Queues.FindBacklog(source) == nil:
-		return Redriven{}, NotFound("the backlog of %s has ended; start one of its workers first", source)
+		return adminapi.Redriven{}, NotFound("the backlog of %s has ended; start one of its workers first", source)
 	}
 	callerFromContext(ctx).addAuditField("group", source)
 	return a.redriveQueue(ctx, q, queues.RedriveRequest{Limit: redriveLimit, TimeLimit: redriveTimeLimit})

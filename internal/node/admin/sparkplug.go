@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/internal/history"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/internal/protocol/sparkplug"
 	"github.com/millrace-mq/millrace/internal/protocol/sparkplug/births"
 )
@@ -15,21 +16,21 @@ import (
 const maxBirthQueries = 32
 
 // decodeSparkplug sets the Sparkplug field of each Sparkplug B message.
-func (a *api) decodeSparkplug(ctx context.Context, all []*PastMessage) {
+func (a *api) decodeSparkplug(ctx context.Context, all []*adminapi.PastMessage) {
 	places := make([]messagePlace, len(all))
 	for i, m := range all {
-		places[i] = messagePlace{m.Topic, m.position}
+		places[i] = messagePlace{m.Topic, m.Position}
 	}
 	var d sparkplug.Decoder
 	for i, birth := range a.findBirths(ctx, places) {
 		if _, ok := births.ParseTopic(all[i].Topic); ok {
 			// A payload that cannot be decoded is shown as raw bytes.
-			all[i].Sparkplug, _ = d.Decode(all[i].bytes(), birth)
+			all[i].Sparkplug, _ = d.Decode(payloadBytes(all[i]), birth)
 		}
 	}
 }
 
-func (m *PastMessage) bytes() []byte {
+func payloadBytes(m *adminapi.PastMessage) []byte {
 	if m.Payload != nil {
 		return []byte(*m.Payload)
 	}
@@ -153,8 +154,8 @@ func (f *birthFinder) searchMessages(ctx context.Context, name string, at histor
 	return err
 }
 
-func pointersTo(list []PastMessage) []*PastMessage {
-	all := make([]*PastMessage, len(list))
+func pointersTo(list []adminapi.PastMessage) []*adminapi.PastMessage {
+	all := make([]*adminapi.PastMessage, len(list))
 	for i := range list {
 		all[i] = &list[i]
 	}

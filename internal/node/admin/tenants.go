@@ -13,6 +13,8 @@ import (
 	"github.com/millrace-mq/millrace/internal/access/users"
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/config"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
+	"github.com/millrace-mq/millrace/internal/node/adminauth"
 	"github.com/millrace-mq/millrace/internal/node/bans"
 	"github.com/millrace-mq/millrace/internal/node/metering"
 	"github.com/millrace-mq/millrace/internal/platform/clock"
@@ -20,89 +22,25 @@ import (
 	"github.com/millrace-mq/millrace/internal/queues"
 )
 
-// The values of Tenant.State.
-const TenantActive, TenantSuspended, TenantDeleting, TenantDeleted = "active", "suspended", "deleting", "deleted"
-
-// Tenant describes a tenant in the whole cluster. A tenant exists while it has a user, a key,
-// stored data, counted traffic or a suspension.
-type Tenant struct {
-	Name   string `json:"name" doc:"Name of the tenant. After 100,000 tenants, a node counts the traffic of further ones as (other) until it restarts."`
-	State  string `json:"state" enum:"active,suspended,deleting,deleted" doc:"Only the response to a deletion can have the state 'deleted'."`
-	Since  string `json:"since,omitempty" format:"date-time" doc:"Time when the suspension or deletion began."`
-	By     string `json:"by,omitempty" doc:"Caller who suspended or deleted the tenant."`
-	Reason string `json:"reason,omitempty" doc:"Note on the suspension. Omitted for the tenant's own API keys, like 'by'."`
-
-	Clients int64 `json:"clients" doc:"Number of connected clients."`
-	Users   int   `json:"users" doc:"Number of users in the password file."`
-	Keys    int   `json:"keys" doc:"Number of API keys."`
-	Queues  int   `json:"queues"`
-
-	MessagesIn  int64 `json:"messages_in" doc:"Messages that the tenant's clients have published, and those published to its topics and queues through this API. The four traffic counters fall only when the tenant is deleted."`
-	MessagesOut int64 `json:"messages_out" doc:"Messages sent to the tenant's clients."`
-	BytesIn     int64 `json:"bytes_in" doc:"Payload bytes received."`
-	BytesOut    int64 `json:"bytes_out" doc:"Payload bytes sent."`
-
-	Storage TenantStorage `json:"storage"`
-}
-
-// TenantStorage is what a tenant currently stores. Replicas are not counted.
-type TenantStorage struct {
-	Sessions         int64 `json:"sessions" doc:"Sessions of connected and offline clients."`
-	Subscriptions    int64 `json:"subscriptions" doc:"Subscriptions of those sessions, except those to queues."`
-	QueuedMessages   int64 `json:"queued_messages" doc:"Messages that are queued in those sessions."`
-	QueuedBytes      int64 `json:"queued_bytes"`
-	RetainedMessages int64 `json:"retained_messages" doc:"Retained messages, including presence statuses."`
-	RetainedBytes    int64 `json:"retained_bytes"`
-	QueueMessages    int64 `json:"queue_messages" doc:"Messages in durable queues."`
-	QueueBytes       int64 `json:"queue_bytes"`
-}
-
-// TenantDetail extends Tenant with its quotas and the progress of its deletion.
-type TenantDetail struct {
-	Tenant
-	Limits   []TenantLimit   `json:"limits" doc:"The limits of the quotas that select the whole tenant."`
-	Deletion *TenantDeletion `json:"deletion,omitempty"`
-	Missing  []string        `json:"missing,omitempty" doc:"Cluster nodes that did not respond. Their sessions and their latest traffic are not counted."`
-}
-
-// TenantLimit is one limit of a tenant's quota.
-type TenantLimit struct {
-	Quota   string `json:"quota" doc:"Name of the quota."`
-	Setting string `json:"setting" example:"max_sessions" doc:"Name of the limit in the quota's 'tenant' section."`
-	Limit   int64  `json:"limit"`
-	Used    *int64 `json:"used,omitempty" doc:"Current usage. Omitted for limits that apply to each node or each queue."`
-}
-
-// TenantDeletion is the progress of a deletion.
-type TenantDeletion struct {
-	Step  string `json:"step" example:"sessions" doc:"The kind of data that is being deleted."`
-	Error string `json:"error,omitempty" doc:"Reason why the last attempt at this step failed. The cluster keeps retrying."`
-}
-
 // TenantParams holds the path parameter that identifies a tenant.
 type TenantParams struct {
 	Tenant string `path:"tenant" doc:"Name of the tenant."`
 }
 
-// Suspension is the body of a request to suspend a tenant.
-type Suspension struct {
-	Reason string `json:"reason,omitempty" doc:"Note for other operators, up to 200 bytes."`
-}
-
 func (a *api) registerTenantEndpoints() {
 	const t = prefix + "tenants"
-	registerJSON(a, endpoint{request: "GET " + t, role: Viewer, summary: "List the tenants with their traffic and storage on all nodes, sorted by name"}, a.listTenants)
-	registerJSON(a, endpoint{request: "GET " + t + "/{tenant}", role: Viewer, summary: "Get a tenant with its usage and quotas"}, a.getTenant)
-	registerJSON(a, endpoint{request: "POST " + t + "/{tenant}/suspend", role: Operator, summary: "Disconnect and refuse a tenant's clients and API keys, and keep its data"}, a.suspendTenant)
-	registerJSON(a, endpoint{request: "POST " + t + "/{tenant}/resume", role: Operator, summary: "End the suspension of a tenant"}, a.resumeTenant)
-	registerJSON(a, endpoint{request: "DELETE " + t + "/{tenant}", role: Admin, summary: "Delete a tenant with all its data; the deletion continues after the response and after a crash", timeout: longTimeout}, a.deleteTenant)
+	registerJSON(a, endpoint{request: "GET " + t, role: adminauth.Viewer, summary: "List the tenants with their traffic and storage on all nodes, sorted by name"}, a.listTenants)
+	registerJSON(a, endpoint{request: "GET " + t + "/{tenant}", role: adminauth.Viewer, summary: "Get a tenant with its usage and quotas"}, a.getTenant)
+	registerJSON(a, endpoint{request: "POST " + t + "/{tenant}/suspend", role: adminauth.Operator, summary: "Disconnect and refuse a tenant's clients and API keys, and keep its data"}, a.suspendTenant)
+	registerJSON(a, endpoint{request: "POST " + t + "/{tenant}/resume", role: adminauth.Operator, summary: "End the suspension of a tenant"}, a.resumeTenant)
+	registerJSON(a, endpoint{request: "DELETE " + t + "/{tenant}", role: adminauth.Admin, summary: "Delete a tenant with all its data; the deletion continues after the response and after a crash", timeout: longTimeout}, a.deleteTenant)
 }
 
 // tenantSurvey is the state of one tenant or of all, without the sizes of their queues.
 type tenantSurvey struct {
-	tenants   map[tenant.ID]*Tenant
+	tenants   map[tenant.ID]*adminapi.Tenant
 	queues    map[tenant.ID][]*queues.Queue
-	deletions map[tenant.ID]TenantDeletion
+	deletions map[tenant.ID]adminapi.TenantDeletion
 	missing   []string
 	names     []tenant.ID // sorted; only for a list
 }
@@ -116,13 +54,13 @@ func (a *api) surveyTenants(ctx context.Context, only tenant.ID) (*tenantSurvey,
 	if err != nil {
 		return nil, err
 	}
-	s := &tenantSurvey{tenants: map[tenant.ID]*Tenant{}, queues: map[tenant.ID][]*queues.Queue{}, deletions: cluster.deletions, missing: cluster.missing}
-	of := func(id tenant.ID) *Tenant {
+	s := &tenantSurvey{tenants: map[tenant.ID]*adminapi.Tenant{}, queues: map[tenant.ID][]*queues.Queue{}, deletions: cluster.deletions, missing: cluster.missing}
+	of := func(id tenant.ID) *adminapi.Tenant {
 		if id == "" || id == users.AllTenants || only != "" && id != only {
-			return new(Tenant)
+			return new(adminapi.Tenant)
 		}
 		if s.tenants[id] == nil {
-			s.tenants[id] = &Tenant{Name: string(id), State: TenantActive}
+			s.tenants[id] = &adminapi.Tenant{Name: string(id), State: adminapi.TenantActive}
 		}
 		return s.tenants[id]
 	}
@@ -134,7 +72,7 @@ func (a *api) surveyTenants(ctx context.Context, only tenant.ID) (*tenantSurvey,
 		}
 	}
 	for id, u := range cluster.sessions {
-		of(id).Storage = TenantStorage{Sessions: u.Sessions, Subscriptions: u.Subscriptions, QueuedMessages: u.QueuedMessages, QueuedBytes: u.QueuedBytes}
+		of(id).Storage = adminapi.TenantStorage{Sessions: u.Sessions, Subscriptions: u.Subscriptions, QueuedMessages: u.QueuedMessages, QueuedBytes: u.QueuedBytes}
 	}
 	for id, count := range cluster.clients {
 		of(id).Clients = count
@@ -161,7 +99,7 @@ func (a *api) surveyTenants(ctx context.Context, only tenant.ID) (*tenantSurvey,
 			of(tenant.ID(u.Tenant)).Users++
 		}
 	}
-	keys, err := a.keys.list(a.Replicas)
+	keys, err := a.keys.List(a.Replicas)
 	for i := range keys {
 		of(keys[i].Tenant).Keys++
 	}
@@ -171,10 +109,10 @@ func (a *api) surveyTenants(ctx context.Context, only tenant.ID) (*tenantSurvey,
 	return s, err
 }
 
-func (a *api) describeSuspension(ctx context.Context, t *Tenant, ban *bans.Record) {
-	t.State, t.Since = TenantSuspended, a.date(ban.Created)
+func (a *api) describeSuspension(ctx context.Context, t *adminapi.Tenant, ban *bans.Record) {
+	t.State, t.Since = adminapi.TenantSuspended, a.date(ban.Created)
 	if ban.Deleting {
-		t.State = TenantDeleting
+		t.State = adminapi.TenantDeleting
 	}
 	if callerFromContext(ctx).tenant == "" {
 		t.By, t.Reason = ban.By, ban.Reason
@@ -182,7 +120,7 @@ func (a *api) describeSuspension(ctx context.Context, t *Tenant, ban *bans.Recor
 }
 
 // describe returns a tenant of the survey with the sizes of its queues.
-func (s *tenantSurvey) describe(id tenant.ID) Tenant {
+func (s *tenantSurvey) describe(id tenant.ID) adminapi.Tenant {
 	t := *s.tenants[id]
 	for _, q := range s.queues[id] {
 		for _, p := range q.Status() {
@@ -196,7 +134,7 @@ func (s *tenantSurvey) describe(id tenant.ID) Tenant {
 func (a *api) listTenants(ctx context.Context, in *struct {
 	Search string `query:"search" doc:"Only tenants whose name contains this text, ignoring case."`
 	Paging
-}) (page Page[Tenant], err error) {
+}) (page adminapi.Page[adminapi.Tenant], err error) {
 	only, s := callerFromContext(ctx).tenant, a.pagedTenants.Load()
 	isFresh := s == nil || only != "" || in.After == ""
 	if isFresh {
@@ -217,7 +155,7 @@ func (a *api) listTenants(ctx context.Context, in *struct {
 		a.pagedTenants.Store(s)
 		time.AfterFunc(surveyLifetime, func() { a.pagedTenants.CompareAndSwap(s, nil) })
 	}
-	page = Page[Tenant]{Items: []Tenant{}, Next: some.Next, Missing: s.missing}
+	page = adminapi.Page[adminapi.Tenant]{Items: []adminapi.Tenant{}, Next: some.Next, Missing: s.missing}
 	for _, id := range some.Items {
 		page.Items = append(page.Items, s.describe(id))
 	}
@@ -225,7 +163,7 @@ func (a *api) listTenants(ctx context.Context, in *struct {
 }
 
 // findTenant describes a tenant. Its State is TenantDeleted if it does not exist.
-func (a *api) findTenant(ctx context.Context, id tenant.ID) (d TenantDetail, err error) {
+func (a *api) findTenant(ctx context.Context, id tenant.ID) (d adminapi.TenantDetail, err error) {
 	if err := id.Check(); err != nil {
 		return d, Invalid("invalid tenant %q: %v", id, err)
 	}
@@ -233,22 +171,22 @@ func (a *api) findTenant(ctx context.Context, id tenant.ID) (d TenantDetail, err
 	if err != nil {
 		return d, err
 	}
-	d = TenantDetail{Tenant: Tenant{Name: string(id), State: TenantDeleted}, Limits: []TenantLimit{}, Missing: s.missing}
+	d = adminapi.TenantDetail{Tenant: adminapi.Tenant{Name: string(id), State: adminapi.TenantDeleted}, Limits: []adminapi.TenantLimit{}, Missing: s.missing}
 	if s.tenants[id] == nil {
 		return d, nil
 	}
 	d.Tenant = s.describe(id)
-	d.addLimits(a.Broker.Access.Quotas())
-	if d.State == TenantDeleting {
-		d.Deletion = new(cmp.Or(s.deletions[id], TenantDeletion{Step: deletionSteps[0].name}))
+	addTenantLimits(&d, a.Broker.Access.Quotas())
+	if d.State == adminapi.TenantDeleting {
+		d.Deletion = new(cmp.Or(s.deletions[id], adminapi.TenantDeletion{Step: deletionSteps[0].name}))
 	}
 	return d, nil
 }
 
-func (d *TenantDetail) addLimits(quotas *quota.Quotas) {
+func addTenantLimits(d *adminapi.TenantDetail, quotas *quota.Quotas) {
 	add := func(name, setting string, limit int64, used *int64) {
 		if limit > 0 {
-			d.Limits = append(d.Limits, TenantLimit{name, setting, limit, used})
+			d.Limits = append(d.Limits, adminapi.TenantLimit{Quota: name, Setting: setting, Limit: limit, Used: used})
 		}
 	}
 	if q := quotas.TrafficOf(tenant.ID(d.Name)); q != nil {
@@ -267,9 +205,9 @@ func (d *TenantDetail) addLimits(quotas *quota.Quotas) {
 	add(limits.Quota, "max_queued_bytes", limits.QueuedBytes, &used.QueuedBytes)
 }
 
-func (a *api) getTenant(ctx context.Context, in *TenantParams) (TenantDetail, error) {
+func (a *api) getTenant(ctx context.Context, in *TenantParams) (adminapi.TenantDetail, error) {
 	d, err := a.findTenant(ctx, tenant.ID(in.Tenant))
-	if err != nil || d.State != TenantDeleted {
+	if err != nil || d.State != adminapi.TenantDeleted {
 		return d, err
 	}
 	if len(d.Missing) > 0 {
@@ -294,9 +232,9 @@ func (a *api) banTenant(ctx context.Context, in *TenantParams, e bans.Record) er
 
 func (a *api) suspendTenant(ctx context.Context, in *struct {
 	TenantParams
-	Body *Suspension
-}) (d TenantDetail, err error) {
-	reason := cmp.Or(in.Body, new(Suspension)).Reason
+	Body *adminapi.Suspension
+}) (d adminapi.TenantDetail, err error) {
+	reason := cmp.Or(in.Body, new(adminapi.Suspension)).Reason
 	if len(reason) > 200 {
 		return d, Invalid(`field "reason" is longer than 200 bytes`)
 	}
@@ -307,7 +245,7 @@ func (a *api) suspendTenant(ctx context.Context, in *struct {
 	return a.findTenant(ctx, tenant.ID(in.Tenant))
 }
 
-func (a *api) resumeTenant(ctx context.Context, in *TenantParams) (d TenantDetail, err error) {
+func (a *api) resumeTenant(ctx context.Context, in *TenantParams) (d adminapi.TenantDetail, err error) {
 	if d, err = a.getTenant(ctx, in); err != nil {
 		return d, err
 	}
@@ -318,7 +256,7 @@ func (a *api) resumeTenant(ctx context.Context, in *TenantParams) (d TenantDetai
 	case err == nil && !found:
 		return d, Conflict(errors.New("the tenant " + in.Tenant + " is not suspended"))
 	}
-	d.State, d.Since, d.By, d.Reason = TenantActive, "", "", ""
+	d.State, d.Since, d.By, d.Reason = adminapi.TenantActive, "", "", ""
 	return d, err
 }
 
@@ -326,7 +264,7 @@ func (a *api) deleteTenant(ctx context.Context, in *struct {
 	TenantParams
 	KeepSuspended bool   `query:"keep_suspended" default:"true" doc:"Whether to refuse the tenant's clients until it is resumed. Otherwise a device whose token, certificate or database row is still valid creates the tenant again."`
 	Wait          string `query:"wait" default:"15s" doc:"How long to wait for the deletion, at most 1m. If it takes longer, the response has the state 'deleting'."`
-}) (d TenantDetail, err error) {
+}) (d adminapi.TenantDetail, err error) {
 	wait, err := config.ParseDuration(in.Wait)
 	if err != nil || wait > time.Minute {
 		return d, Invalid("parameter wait: %q is not a duration of at most 1m", in.Wait)

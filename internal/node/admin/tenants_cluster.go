@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/broker"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/internal/node/metering"
 	"github.com/millrace-mq/millrace/internal/platform/wake"
 	"github.com/millrace-mq/millrace/internal/protocol/tenant"
@@ -31,7 +32,7 @@ type TenantWork struct {
 	changed chan struct{} // see Wake
 
 	mu        sync.Mutex
-	deletions map[tenant.ID]TenantDeletion // those that this node is coordinating
+	deletions map[tenant.ID]adminapi.TenantDeletion // those that this node is coordinating
 }
 
 // TenantUsers changes the password file for the deletion of a tenant.
@@ -43,7 +44,7 @@ type TenantUsers struct {
 
 // NewTenantWork returns the state for NodeComponents.MeterTenants and DeleteTenants.
 func NewTenantWork(ledger *metering.Ledger, users TenantUsers, log *slog.Logger) *TenantWork {
-	return &TenantWork{ledger: ledger, users: users, log: log, changed: make(chan struct{}, 1), deletions: map[tenant.ID]TenantDeletion{}}
+	return &TenantWork{ledger: ledger, users: users, log: log, changed: make(chan struct{}, 1), deletions: map[tenant.ID]adminapi.TenantDeletion{}}
 }
 
 // Wake reports that a deletion may have begun.
@@ -74,10 +75,10 @@ type tenantsRPCRequest struct {
 }
 
 type tenantsRPCResponse struct {
-	Traffic   metering.Traffic                  `json:",omitempty"`
-	Sessions  map[tenant.ID]broker.SessionUsage `json:",omitempty"`
-	Clients   map[tenant.ID]int64               `json:",omitempty"`
-	Deletions map[tenant.ID]TenantDeletion      `json:",omitempty"`
+	Traffic   metering.Traffic                      `json:",omitempty"`
+	Sessions  map[tenant.ID]broker.SessionUsage     `json:",omitempty"`
+	Clients   map[tenant.ID]int64                   `json:",omitempty"`
+	Deletions map[tenant.ID]adminapi.TenantDeletion `json:",omitempty"`
 }
 
 func (nc *NodeComponents) handleTenantsRPC(ctx context.Context, q *tenantsRPCRequest) (*tenantsRPCResponse, error) {
@@ -113,7 +114,7 @@ type clusterTenants struct {
 	traffic   metering.Traffic
 	sessions  map[tenant.ID]broker.SessionUsage
 	clients   map[tenant.ID]int64
-	deletions map[tenant.ID]TenantDeletion
+	deletions map[tenant.ID]adminapi.TenantDeletion
 	missing   []string
 }
 
@@ -123,7 +124,7 @@ type clusterTenants struct {
 func (nc *NodeComponents) askAboutTenants(ctx context.Context, only tenant.ID) (*clusterTenants, error) {
 	q := &tenantsRPCRequest{Traffic: selectTenant(nc.Tenants.Save(nil), only), Reports: true, Tenant: only}
 	responses, missing, err := callNodes(ctx, nc, peerCall{method: "Tenants"}, q, nc.localTenants)
-	all := &clusterTenants{q.Traffic, map[tenant.ID]broker.SessionUsage{}, map[tenant.ID]int64{}, map[tenant.ID]TenantDeletion{}, missing}
+	all := &clusterTenants{q.Traffic, map[tenant.ID]broker.SessionUsage{}, map[tenant.ID]int64{}, map[tenant.ID]adminapi.TenantDeletion{}, missing}
 	hasRisen := false
 	for _, r := range responses {
 		hasRisen = all.traffic.Merge(r.value.Traffic) || hasRisen

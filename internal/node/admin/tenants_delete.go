@@ -11,6 +11,8 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/connector"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
+	"github.com/millrace-mq/millrace/internal/node/adminauth"
 	"github.com/millrace-mq/millrace/internal/node/bans"
 	"github.com/millrace-mq/millrace/internal/platform/clock"
 	"github.com/millrace-mq/millrace/internal/protocol/tenant"
@@ -136,9 +138,9 @@ func (w *TenantWork) setProgress(id tenant.ID, step string, err error) {
 	defer w.mu.Unlock()
 	switch last := w.deletions[id]; {
 	case err != nil:
-		w.deletions[id] = TenantDeletion{step, stripPackagePrefixes(err.Error())}
+		w.deletions[id] = adminapi.TenantDeletion{Step: step, Error: stripPackagePrefixes(err.Error())}
 	case last.Error == "" || indexOfStep(step) > indexOfStep(last.Step):
-		w.deletions[id] = TenantDeletion{Step: step}
+		w.deletions[id] = adminapi.TenantDeletion{Step: step}
 	}
 }
 
@@ -320,8 +322,8 @@ func (nc *NodeComponents) deleteTenantLogins(ctx context.Context, ban *bans.Reco
 	if err := nc.Tenants.users.Remove(ctx, id); err != nil {
 		return fmt.Errorf("failed to change the password file: %w", err)
 	}
-	return updateKeys(ctx, nc.Replicas, func(all []storedKey) ([]storedKey, error) {
-		return slices.DeleteFunc(all, func(k storedKey) bool { return k.Tenant == id }), nil
+	return adminauth.UpdateKeys(ctx, nc.Replicas, func(all []adminauth.StoredKey) ([]adminauth.StoredKey, error) {
+		return slices.DeleteFunc(all, func(k adminauth.StoredKey) bool { return k.Tenant == id }), nil
 	})
 }
 

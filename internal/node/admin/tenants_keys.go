@@ -2,11 +2,11 @@ package admin
 
 import (
 	"cmp"
-	"encoding/json"
 	"fmt"
 	"net/http"
 	"strings"
 
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 )
 
@@ -36,10 +36,10 @@ func checkTenantRequest(t tenant.ID, r *http.Request) error {
 	query := r.URL.Query()
 	switch name := cmp.Or(r.PathValue(parameter), query.Get(parameter)); {
 	case !listed:
-		return &Failure{Message: "a tenant's API key cannot make this request; docs/security/tenants.md lists its operations", Code: "role", status: http.StatusForbidden}
+		return &adminapi.Failure{Message: "a tenant's API key cannot make this request; docs/security/tenants.md lists its operations", Code: "role", Status: http.StatusForbidden}
 	case parameter == "":
 	case parameter == "tenant" && name != string(t):
-		return &Failure{Message: "this API key is limited to the tenant " + string(t), Code: "role", status: http.StatusForbidden}
+		return &adminapi.Failure{Message: "this API key is limited to the tenant " + string(t), Code: "role", Status: http.StatusForbidden}
 	case parameter == "tenant":
 	case parameter == "id" && name == "":
 		query.Set(parameter, t.Qualify(""))
@@ -59,7 +59,7 @@ func (nc *NodeComponents) checkSuspension(t tenant.ID, r *http.Request) error {
 	if !isSuspended || r.Pattern == "GET "+prefix+"me" || strings.HasPrefix(r.Pattern, "GET "+prefix+"tenants") {
 		return nil
 	}
-	return &Failure{Message: "the tenant " + string(t) + " is suspended", Code: "suspended", status: http.StatusForbidden}
+	return &adminapi.Failure{Message: "the tenant " + string(t) + " is suspended", Code: "suspended", Status: http.StatusForbidden}
 }
 
 // ownsName reports whether the value of a parameter is a client ID, topic or filter of the tenant.
@@ -75,28 +75,11 @@ func ownsTopics(t tenant.ID, name string) bool {
 	return strings.HasPrefix(name, t.Qualify("")) || strings.HasPrefix(name, tenant.SysPrefix+string(t)+"/")
 }
 
-// errEmptyTenant rejects a value that an unset variable produces, and that would select everything.
-func errEmptyTenant() error {
-	return Invalid(`"tenant" is empty; give the name of a tenant, or omit it`)
-}
-
 func ownsQueue(t tenant.ID, name string) bool {
 	owner, _ := tenant.SplitQueue(name)
 	return owner == t
 }
 
 func errOutsideTenant(t tenant.ID, what, start string) error {
-	return &Failure{Message: fmt.Sprintf("this API key is limited to the tenant %s, so %s must begin with %s", t, what, start), Code: "role", status: http.StatusForbidden}
-}
-
-// TenantField is a field that a request may omit, but must not leave empty or null.
-type TenantField string
-
-// UnmarshalJSON implements json.Unmarshaler.
-func (f *TenantField) UnmarshalJSON(text []byte) error {
-	err := json.Unmarshal(text, (*string)(f))
-	if err == nil && *f == "" {
-		return errEmptyTenant()
-	}
-	return err
+	return &adminapi.Failure{Message: fmt.Sprintf("this API key is limited to the tenant %s, so %s must begin with %s", t, what, start), Code: "role", Status: http.StatusForbidden}
 }

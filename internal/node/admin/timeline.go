@@ -12,29 +12,17 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
+	"github.com/millrace-mq/millrace/internal/node/adminauth"
 	"github.com/millrace-mq/millrace/internal/node/monitor"
 	"github.com/millrace-mq/millrace/internal/platform/clock"
 	"github.com/millrace-mq/millrace/internal/platform/wake"
 	"github.com/millrace-mq/millrace/internal/store/datadir"
 )
 
-// TimelineEvent is something that happened to a cluster.
-type TimelineEvent struct {
-	Time     string   `json:"time" format:"date-time"`
-	Kind     string   `json:"kind" enum:"alarm,node,backlog,config,admin"`
-	Code     string   `json:"code,omitempty" doc:"Code of the alarm."`
-	Severity string   `json:"severity,omitempty" enum:"critical,warning" doc:"Omitted unless the event is the start of a problem."`
-	Subject  string   `json:"subject,omitempty" doc:"The subject of the alarm, the node that changed, the caller who made the change, or the group whose backlog was deleted."`
-	Text     string   `json:"text"`
-	Nodes    []string `json:"nodes,omitempty" doc:"Nodes that recorded the event. Only set in a cluster."`
-	Impact   *Impact  `json:"impact,omitempty" doc:"Duration and effect of a node's failure or stop, or of an alarm."`
-
-	outage *monitor.Outage // the source of Impact, if this process measures it
-}
-
 // savedEvent is an event in the file.
 type savedEvent struct {
-	TimelineEvent
+	adminapi.TimelineEvent
 	// Connected is the number of clients when the file was written. Only the last event has it.
 	Connected *int `json:"connected,omitempty"`
 }
@@ -61,7 +49,7 @@ type Timeline struct {
 
 	mu sync.Mutex
 	// byKind gives each kind its own capacity. A source of many events displaces only its own.
-	byKind map[string]*fairShareList[TimelineEvent]
+	byKind map[string]*adminauth.FairShareList[adminapi.TimelineEvent]
 }
 
 const (
@@ -75,21 +63,21 @@ const (
 // OpenTimeline reads the record in the data directory, and adds the start of the node. It replaces
 // a record that it cannot read.
 func OpenTimeline(o TimelineOptions) *Timeline {
-	t := &Timeline{o: o, changed: make(chan struct{}, 1), byKind: map[string]*fairShareList[TimelineEvent]{}}
+	t := &Timeline{o: o, changed: make(chan struct{}, 1), byKind: map[string]*adminauth.FairShareList[adminapi.TimelineEvent]{}}
 	var events []savedEvent
 	if err := o.Dir.ReadJSON(datadir.TimelineFile, &events); err != nil {
 		o.Log.Warn("failed to read the timeline; starting a new one", "error", err)
 		events = nil
 	}
 	events = t.appendReserved(events)
-	start := TimelineEvent{Kind: nodeEvent, Subject: o.Node, Text: startedText + o.Version}
+	start := adminapi.TimelineEvent{Kind: nodeEvent, Subject: o.Node, Text: startedText + o.Version}
 	if len(events) > 0 {
 		last := events[len(events)-1]
 		lastTime, _ := time.Parse(time.RFC3339, last.Time) // formatted by Date
-		switch stop := slices.IndexFunc(events, func(e savedEvent) bool { return e.isOwnStop() && e.Time == last.Time }); {
+		switch stop := slices.IndexFunc(events, func(e savedEvent) bool { return isOwnStop(&e.TimelineEvent) && e.Time == last.Time }); {
 		case stop < 0:
 			start.Severity, start.Text = "warning", start.Text+", after a crash or a power failure"
-			start.Impact = &Impact{Seconds: toSeconds(min(time.Since(lastTime), time.Since(o.LastRunning))), Bound: atMost, Clients: last.Connected}
+			start.Impact = &adminapi.Impact{Seconds: toSeconds(min(time.Since(lastTime), time.Since(o.LastRunning))), Bound: atMost, Clients: last.Connected}
 		case events[stop].Impact != nil:
 			events[stop].Impact.Seconds, events[stop].Impact.Bound = toSeconds(time.Since(lastTime)), about
 		}
@@ -103,22 +91,22 @@ func OpenTimeline(o TimelineOptions) *Timeline {
 
 // isOwnStop reports whether the event is the stop of the node that recorded it. The record of a
 // peer's stop has no exact count.
-func (e *TimelineEvent) isOwnStop() bool {
+func isOwnStop(e *adminapi.TimelineEvent) bool {
 	return e.Text == monitor.StoppedText && (e.Impact == nil || e.Impact.ExactClients)
 }
 
-func (t *Timeline) add(e TimelineEvent) {
+func (t *Timeline) add(e adminapi.TimelineEvent) {
 	if t == nil {
 		return
 	}
-	e.Time = cmp.Or(e.Time, Date(time.Now()))
+	e.Time = cmp.Or(e.Time, adminapi.Date(time.Now()))
 	e.Subject, e.Text = truncate(e.Subject, maxAuditNameLen), truncate(e.Text, maxEventText)
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.byKind[e.Kind] == nil {
-		t.byKind[e.Kind] = new(fairShareList[TimelineEvent])
+		t.byKind[e.Kind] = new(adminauth.FairShareList[adminapi.TimelineEvent])
 	}
-	t.byKind[e.Kind].add(Viewer, cmp.Or(e.Code, e.Subject), e)
+	t.byKind[e.Kind].Add(adminauth.Viewer, cmp.Or(e.Code, e.Subject), e)
 	wake.Signal(t.changed)
 }
 
@@ -133,7 +121,10 @@ func truncate(text string, size int) string {
 
 // Record adds a change that the monitor has seen. It also logs a change of an alarm.
 func (t *Timeline) Record(c monitor.Transition) {
-	e := TimelineEvent{Kind: alarmEvent, Code: c.Code, Severity: c.Severity, Subject: c.Subject, Text: c.Text, outage: c.Outage}
+	e := adminapi.TimelineEvent{Kind: alarmEvent, Code: c.Code, Severity: c.Severity, Subject: c.Subject, Text: c.Text}
+	if outage := c.Outage; outage != nil {
+		e.MeasureImpact = func() *adminapi.Impact { return impactOf(outage.Effect()) }
+	}
 	switch {
 	case t == nil:
 	case c.Code == "":
@@ -149,7 +140,7 @@ func (t *Timeline) Record(c monitor.Transition) {
 // RecordDeletedBacklog adds the deletion of a group's backlog that still held messages.
 func (t *Timeline) RecordDeletedBacklog(group string, messages uint64) {
 	text := fmt.Sprintf("the backlog was deleted because the group had no subscriber; messages dropped: %d", messages)
-	t.add(TimelineEvent{Kind: backlogEvent, Severity: "warning", Subject: group, Text: text})
+	t.add(adminapi.TimelineEvent{Kind: backlogEvent, Severity: "warning", Subject: group, Text: text})
 }
 
 // BeginStop counts the clients that the stop of the node is about to disconnect.
@@ -174,8 +165,8 @@ func (t *Timeline) Run(ctx context.Context) {
 			wake.Signal(t.changed)
 		}
 	}
-	impact := &Impact{Bound: atLeast, Clients: new(int(t.clientsAtStop.Load())), ExactClients: true}
-	t.add(TimelineEvent{Kind: nodeEvent, Subject: t.o.Node, Text: monitor.StoppedText, Impact: impact})
+	impact := &adminapi.Impact{Bound: atLeast, Clients: new(int(t.clientsAtStop.Load())), ExactClients: true}
+	t.add(adminapi.TimelineEvent{Kind: nodeEvent, Subject: t.o.Node, Text: monitor.StoppedText, Impact: impact})
 	t.save()
 }
 
@@ -198,38 +189,38 @@ func (t *Timeline) save() (clients int) {
 }
 
 // events returns the record, oldest first.
-func (t *Timeline) events() (all []TimelineEvent) {
+func (t *Timeline) events() (all []adminapi.TimelineEvent) {
 	if t == nil {
 		return nil
 	}
 	t.mu.Lock()
 	for _, kind := range []string{adminEvent, alarmEvent, backlogEvent, nodeEvent} {
-		for _, e := range cmp.Or(t.byKind[kind], new(fairShareList[TimelineEvent])).list {
-			all = append(all, e.value)
+		for _, e := range cmp.Or(t.byKind[kind], new(adminauth.FairShareList[adminapi.TimelineEvent])).Entries {
+			all = append(all, e.Value)
 		}
 	}
 	t.mu.Unlock() // measuring an outage may lock a queue
 	for i, e := range all {
-		if e.outage != nil {
-			all[i].Impact = impactOf(e.outage.Effect())
+		if e.MeasureImpact != nil {
+			all[i].Impact = e.MeasureImpact()
 		}
 	}
 	sortOldestFirst(all)
 	return all
 }
 
-func sortOldestFirst(all []TimelineEvent) {
-	slices.SortStableFunc(all, func(a, b TimelineEvent) int { return strings.Compare(a.Time, b.Time) })
+func sortOldestFirst(all []adminapi.TimelineEvent) {
+	slices.SortStableFunc(all, func(a, b adminapi.TimelineEvent) int { return strings.Compare(a.Time, b.Time) })
 }
 
-func (nc *NodeComponents) localTimeline(context.Context, *struct{}) (*[]TimelineEvent, error) {
+func (nc *NodeComponents) localTimeline(context.Context, *struct{}) (*[]adminapi.TimelineEvent, error) {
 	return new(nc.Timeline.events()), nil
 }
 
 func (a *api) listTimeline(ctx context.Context, in *struct {
 	Paging
 	Kind string `query:"kind" enum:"alarm,node,backlog,config,admin" doc:"Only events of this kind."`
-}) (page Page[TimelineEvent], err error) {
+}) (page adminapi.Page[adminapi.TimelineEvent], err error) {
 	responses, missing, err := callNodes(ctx, &a.NodeComponents, peerCall{method: "Timeline"}, &struct{}{}, a.localTimeline)
 	if err != nil {
 		return page, err
@@ -243,11 +234,11 @@ func (a *api) listTimeline(ctx context.Context, in *struct {
 			all = append(all, e)
 		}
 	}
-	isAdmin := callerFromContext(ctx).role == Admin
-	all = slices.DeleteFunc(all, func(e TimelineEvent) bool {
+	isAdmin := callerFromContext(ctx).role == adminauth.Admin
+	all = slices.DeleteFunc(all, func(e adminapi.TimelineEvent) bool {
 		return in.Kind != "" && e.Kind != in.Kind || !isAdmin && (e.Kind == configEvent || e.Kind == adminEvent)
 	})
-	page.Items, page.Missing = []TimelineEvent{}, missing
+	page.Items, page.Missing = []adminapi.TimelineEvent{}, missing
 	all = mergeEvents(all)
 	describeImpacts(all)
 	for _, e := range slices.Backward(all) {
@@ -265,7 +256,7 @@ func (a *api) listTimeline(ctx context.Context, in *struct {
 }
 
 // configEvents returns an event for each version of the cluster settings that is kept.
-func (a *api) configEvents() (all []TimelineEvent) {
+func (a *api) configEvents() (all []adminapi.TimelineEvent) {
 	versions, _ := a.listVersions(context.Background(), nil) // cannot fail
 	for _, v := range versions.Items {
 		var keys []string
@@ -279,7 +270,7 @@ func (a *api) configEvents() (all []TimelineEvent) {
 		if v.Comment != "" {
 			text += " (" + v.Comment + ")"
 		}
-		all = append(all, TimelineEvent{Time: v.Time, Kind: configEvent, Subject: v.Author, Text: text})
+		all = append(all, adminapi.TimelineEvent{Time: v.Time, Kind: configEvent, Subject: v.Author, Text: text})
 	}
 	return all
 }
@@ -297,7 +288,7 @@ func listFirst(names []string) string {
 const mergeWindow = 15 * time.Second
 
 // mergeEvents sorts events, oldest first, and joins those that several nodes have recorded.
-func mergeEvents(all []TimelineEvent) (merged []TimelineEvent) {
+func mergeEvents(all []adminapi.TimelineEvent) (merged []adminapi.TimelineEvent) {
 	sortOldestFirst(all)
 	latest := map[[5]string]int{} // index in merged
 	for _, e := range all {

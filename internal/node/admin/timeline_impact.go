@@ -7,25 +7,15 @@ import (
 	"strings"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/internal/node/monitor"
 )
-
-// Impact is the effect of the outage or alarm that begins with a TimelineEvent. For a start after a
-// crash, it is the effect of that crash.
-type Impact struct {
-	Seconds      int64   `json:"seconds" doc:"Duration, to be read with 'bound'."`
-	Bound        string  `json:"bound" enum:"about,at least,at most" doc:"'at least': the outage continues, or no node has seen its end. 'at most': the time of a crash is not known."`
-	Clients      *int    `json:"clients,omitempty" doc:"Number of clients that were disconnected. Omitted if unknown."`
-	ExactClients bool    `json:"exact_clients,omitempty" doc:"Whether the node counted its clients when it stopped. Otherwise 'clients' is its last reported count."`
-	Dropped      *uint64 `json:"dropped,omitempty" doc:"Estimated number of messages dropped meanwhile: from the queue of an alarm about a queue or connector, otherwise by the running nodes for any reason. Omitted if unknown."`
-	Text         string  `json:"text,omitempty" doc:"The other fields as a phrase."`
-}
 
 // The values of Impact.Bound.
 const about, atLeast, atMost = "about", "at least", "at most"
 
-func impactOf(e monitor.Effect) *Impact {
-	i := &Impact{Seconds: toSeconds(e.Duration), Bound: atLeast, Clients: e.Clients, Dropped: e.Dropped}
+func impactOf(e monitor.Effect) *adminapi.Impact {
+	i := &adminapi.Impact{Seconds: toSeconds(e.Duration), Bound: atLeast, Clients: e.Clients, Dropped: e.Dropped}
 	if e.HasEnded {
 		i.Bound = about
 	}
@@ -36,7 +26,7 @@ func toSeconds(d time.Duration) int64 { return max(0, int64(math.Round(d.Seconds
 
 // mergeImpacts combines what two nodes have measured of one event. Either may be nil. If
 // sharesDrops is true, both have counted the same drops.
-func mergeImpacts(a, b *Impact, sharesDrops bool) *Impact {
+func mergeImpacts(a, b *adminapi.Impact, sharesDrops bool) *adminapi.Impact {
 	if a == nil || b == nil {
 		return cmp.Or(a, b)
 	}
@@ -62,7 +52,7 @@ func mergeImpacts(a, b *Impact, sharesDrops bool) *Impact {
 
 // describeImpacts sets the text of each impact. The events must be merged, oldest first. A node's
 // own estimate for a crash is removed if its peers have measured that crash.
-func describeImpacts(all []TimelineEvent) {
+func describeImpacts(all []adminapi.TimelineEvent) {
 	isMeasured := map[string]bool{} // by node, since its last start
 	for at := range all {
 		e := &all[at]
@@ -76,12 +66,12 @@ func describeImpacts(all []TimelineEvent) {
 		}
 		if e.Impact != nil {
 			e.Impact = new(*e.Impact) // the Timeline may share it
-			e.Impact.Text = e.Impact.describe(e.Kind)
+			e.Impact.Text = describeImpact(e.Impact, e.Kind)
 		}
 	}
 }
 
-func (i *Impact) describe(kind string) string {
+func describeImpact(i *adminapi.Impact, kind string) string {
 	verb := "lasted"
 	if kind == nodeEvent {
 		verb = "down for"

@@ -10,6 +10,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/internal/store/datadir"
 	"github.com/millrace-mq/millrace/test/faultydisk"
 )
@@ -34,7 +35,7 @@ func TestTimelineOnFullDisk(t *testing.T) {
 			for i := range 1 + 100*(life%2) { // more than the reserve holds in every other run
 				time.Sleep(time.Second)
 				last = fmt.Sprint(life, "/", i, strings.Repeat(".", 400))
-				l.add(TimelineEvent{Kind: alarmEvent, Code: fmt.Sprint(life), Text: last})
+				l.add(adminapi.TimelineEvent{Kind: alarmEvent, Code: fmt.Sprint(life), Text: last})
 			}
 			if crashes {
 				l.save()
@@ -48,7 +49,7 @@ func TestTimelineOnFullDisk(t *testing.T) {
 			if start := all[len(all)-1].Text; strings.Contains(start, "crash") != crashes {
 				t.Errorf("run %d: %s", life, start)
 			}
-			if n := len(slices.DeleteFunc(all, func(e TimelineEvent) bool { return e.Text != last })); n != 1 {
+			if n := len(slices.DeleteFunc(all, func(e adminapi.TimelineEvent) bool { return e.Text != last })); n != 1 {
 				t.Errorf("run %d: the last alarm is recorded %d times", life, n)
 			}
 		}

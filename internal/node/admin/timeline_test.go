@@ -8,17 +8,19 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
+	"github.com/millrace-mq/millrace/internal/node/adminauth"
 	"github.com/millrace-mq/millrace/internal/node/monitor"
 	"github.com/millrace-mq/millrace/internal/platform/vfs"
 	"github.com/millrace-mq/millrace/internal/store/datadir"
 )
 
 func TestEventsOfSeveralNodesAreMerged(t *testing.T) {
-	event := func(second int, node, text string) TimelineEvent {
-		return TimelineEvent{Time: fmt.Sprintf("2027-01-01T00:00:%02d.000Z", second), Kind: nodeEvent, Subject: "n2", Text: text, Nodes: []string{node}}
+	event := func(second int, node, text string) adminapi.TimelineEvent {
+		return adminapi.TimelineEvent{Time: fmt.Sprintf("2027-01-01T00:00:%02d.000Z", second), Kind: nodeEvent, Subject: "n2", Text: text, Nodes: []string{node}}
 	}
 	var got []string
-	for _, e := range mergeEvents([]TimelineEvent{
+	for _, e := range mergeEvents([]adminapi.TimelineEvent{
 		event(1, "n1", "down"), event(3, "n1", "up"), event(5, "n1", "down"), event(40, "n3", "up"), event(0, "n3", "down"),
 	}) {
 		got = append(got, fmt.Sprint(e.Text, e.Nodes))
@@ -29,24 +31,24 @@ func TestEventsOfSeveralNodesAreMerged(t *testing.T) {
 }
 
 func TestFrequentAlarmDisplacesOnlyItself(t *testing.T) {
-	l := &Timeline{byKind: map[string]*fairShareList[TimelineEvent]{}}
-	l.add(TimelineEvent{Kind: alarmEvent, Code: "disk_full"})
-	for i := range 2 * maxEntriesPerRole {
-		l.add(TimelineEvent{Kind: alarmEvent, Code: "denied_client", Subject: fmt.Sprint(i)})
+	l := &Timeline{byKind: map[string]*adminauth.FairShareList[adminapi.TimelineEvent]{}}
+	l.add(adminapi.TimelineEvent{Kind: alarmEvent, Code: "disk_full"})
+	for i := range 2 * adminauth.MaxEntriesPerRole {
+		l.add(adminapi.TimelineEvent{Kind: alarmEvent, Code: "denied_client", Subject: fmt.Sprint(i)})
 	}
-	if all := l.events(); len(all) != maxEntriesPerRole || all[0].Code != "disk_full" {
+	if all := l.events(); len(all) != adminauth.MaxEntriesPerRole || all[0].Code != "disk_full" {
 		t.Errorf("%d events, from %v", len(all), all[0])
 	}
 }
 
 func TestImpactsOfSeveralNodesAreMerged(t *testing.T) {
-	event := func(second int, node, text string, i Impact) TimelineEvent {
-		return TimelineEvent{Time: fmt.Sprintf("2027-01-01T00:00:%02d.000Z", second), Kind: nodeEvent, Subject: "n2", Text: text, Nodes: []string{node}, Impact: &i}
+	event := func(second int, node, text string, i adminapi.Impact) adminapi.TimelineEvent {
+		return adminapi.TimelineEvent{Time: fmt.Sprintf("2027-01-01T00:00:%02d.000Z", second), Kind: nodeEvent, Subject: "n2", Text: text, Nodes: []string{node}, Impact: &i}
 	}
-	all := mergeEvents([]TimelineEvent{
-		event(1, "n1", "down", Impact{Seconds: 9, Bound: atLeast, Dropped: new(uint64(2))}),
-		event(2, "n3", "down", Impact{Seconds: 200, Bound: about, Clients: new(40), Dropped: new(uint64(3))}),
-		event(50, "n2", startedText, Impact{Seconds: 600, Bound: atMost, Clients: new(38)}),
+	all := mergeEvents([]adminapi.TimelineEvent{
+		event(1, "n1", "down", adminapi.Impact{Seconds: 9, Bound: atLeast, Dropped: new(uint64(2))}),
+		event(2, "n3", "down", adminapi.Impact{Seconds: 200, Bound: about, Clients: new(40), Dropped: new(uint64(3))}),
+		event(50, "n2", startedText, adminapi.Impact{Seconds: 600, Bound: atMost, Clients: new(38)}),
 	})
 	describeImpacts(all)
 	if got := all[0].Impact.Text; got != "down for about 3 min 20 s; about 40 clients disconnected; about 5 messages dropped" || all[1].Impact != nil {
@@ -71,7 +73,7 @@ func TestImpactOfOwnOutage(t *testing.T) {
 		}
 	}
 	l := OpenTimeline(o)
-	l.add(TimelineEvent{Kind: nodeEvent, Subject: "n2", Text: monitor.StoppedText, Impact: &Impact{Bound: atLeast}})
+	l.add(adminapi.TimelineEvent{Kind: nodeEvent, Subject: "n2", Text: monitor.StoppedText, Impact: &adminapi.Impact{Bound: atLeast}})
 	l.save()
 	l = OpenTimeline(o)
 	expect(l, 2, "warning", `^down for at most .*; about 12 clients disconnected$`)

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/internal/node/monitor"
 )
 
@@ -48,7 +49,7 @@ func (nc *NodeComponents) localMeasurement(context.Context, *struct{}) (*monitor
 	return nc.Monitor.Measurement(), nil
 }
 
-func (nc *NodeComponents) localTimeSeries(_ context.Context, in *timeSeriesRequest) (*History, error) {
+func (nc *NodeComponents) localTimeSeries(_ context.Context, in *timeSeriesRequest) (*adminapi.History, error) {
 	var start, step int64
 	var series map[string][]float32
 	switch last := timeRanges[in.Last]; {
@@ -59,11 +60,11 @@ func (nc *NodeComponents) localTimeSeries(_ context.Context, in *timeSeriesReque
 	default:
 		start, step, series = nc.Monitor.Series(last, in.Points)
 	}
-	h := History{Start: nc.date(start), Step: step, Series: make(map[string][]Point, len(series))}
+	h := adminapi.History{Start: nc.date(start), Step: step, Series: make(map[string][]adminapi.Point, len(series))}
 	for name, values := range series {
-		points := make([]Point, len(values))
+		points := make([]adminapi.Point, len(values))
 		for i, v := range values {
-			points[i] = Point(v)
+			points[i] = adminapi.Point(v)
 		}
 		h.Series[name] = points
 	}
@@ -71,31 +72,31 @@ func (nc *NodeComponents) localTimeSeries(_ context.Context, in *timeSeriesReque
 }
 
 // fetchTimeSeries sends a request to all nodes. The response that reaches back furthest is first.
-func (a *api) fetchTimeSeries(ctx context.Context, q *timeSeriesRequest) (all []nodeResponse[History], missing []string, err error) {
+func (a *api) fetchTimeSeries(ctx context.Context, q *timeSeriesRequest) (all []nodeResponse[adminapi.History], missing []string, err error) {
 	all, missing, err = callNodes(ctx, &a.NodeComponents, peerCall{method: "TimeSeries"}, q, a.localTimeSeries)
-	slices.SortStableFunc(all, func(x, y nodeResponse[History]) int {
-		return cmp.Or(min(1, y.value.length())-min(1, x.value.length()), cmp.Compare(x.value.Start, y.value.Start))
+	slices.SortStableFunc(all, func(x, y nodeResponse[adminapi.History]) int {
+		return cmp.Or(min(1, seriesLength(y.value))-min(1, seriesLength(x.value)), cmp.Compare(x.value.Start, y.value.Start))
 	})
 	return all, missing, err
 }
 
 func (a *api) timeSeries(ctx context.Context, in *struct {
 	TimeSeriesParams
-	NodeParam
-}) (History, error) {
+	adminapi.NodeParam
+}) (adminapi.History, error) {
 	all, missing, err := a.fetchTimeSeries(ctx, &timeSeriesRequest{TimeSeriesParams: in.TimeSeriesParams})
 	if err != nil {
-		return History{}, err
+		return adminapi.History{}, err
 	}
-	h, found := mergeNodeSeries(all, missing, in.Node, func(keeper, peer string) *History {
+	h, found := mergeNodeSeries(all, missing, in.Node, func(keeper, peer string) *adminapi.History {
 		q := &timeSeriesRequest{TimeSeriesParams: in.TimeSeriesParams, Peer: peer}
 		if copies, _, err := callNodes(ctx, &a.NodeComponents, peerCall{method: "TimeSeries", node: keeper}, q, a.localTimeSeries); err == nil {
 			return copies[0].value
 		}
-		return new(History)
+		return new(adminapi.History)
 	})
 	if !found {
-		return History{}, errNoNode(in.Node)
+		return adminapi.History{}, errNoNode(in.Node)
 	}
 	if a.Member == nil || in.Node != "" {
 		delete(h.Series, "nodes")
@@ -106,12 +107,12 @@ func (a *api) timeSeries(ctx context.Context, in *struct {
 // mergeNodeSeries combines the series of all nodes, or of only the given one, and reports whether
 // that node exists. The responses must be in the order of fetchTimeSeries. If a node is missing or
 // its series have gaps, fetchCopy is called for the copy that another node keeps.
-func mergeNodeSeries(all []nodeResponse[History], missing []string, only string, fetchCopy func(keeper, peer string) *History) (sum *History, found bool) {
+func mergeNodeSeries(all []nodeResponse[adminapi.History], missing []string, only string, fetchCopy func(keeper, peer string) *adminapi.History) (sum *adminapi.History, found bool) {
 	grid, nodes := all[0].value, slices.Clone(all)
 	for _, name := range missing {
-		nodes = append(nodes, nodeResponse[History]{name, new(History)})
+		nodes = append(nodes, nodeResponse[adminapi.History]{name, new(adminapi.History)})
 	}
-	sum, reporting := grid.blank(), make([]Point, grid.length())
+	sum, reporting := blankSeries(grid), make([]adminapi.Point, seriesLength(grid))
 	for _, r := range nodes {
 		if only != "" && r.node != only {
 			continue
@@ -120,15 +121,15 @@ func mergeNodeSeries(all []nodeResponse[History], missing []string, only string,
 		if slices.Contains(missing, r.node) {
 			sum.Missing = append(sum.Missing, r.node)
 		}
-		one := grid.blank()
-		one.merge(r.value, keepPoint)
-		keeper := slices.IndexFunc(all, func(other nodeResponse[History]) bool { return other.node != r.node })
-		if keeper >= 0 && slices.ContainsFunc(one.Series["clients"], Point.isGap) {
-			one.merge(fetchCopy(all[keeper].node, r.node), keepPoint)
+		one := blankSeries(grid)
+		mergeSeries(one, r.value, keepPoint)
+		keeper := slices.IndexFunc(all, func(other nodeResponse[adminapi.History]) bool { return other.node != r.node })
+		if keeper >= 0 && slices.ContainsFunc(one.Series["clients"], isGap) {
+			mergeSeries(one, fetchCopy(all[keeper].node, r.node), keepPoint)
 		}
-		sum.merge(one, addPoints)
+		mergeSeries(sum, one, addPoints)
 		for i, p := range one.Series["clients"] {
-			if !p.isGap() {
+			if !isGap(p) {
 				reporting[i]++
 			}
 		}
@@ -140,44 +141,44 @@ func mergeNodeSeries(all []nodeResponse[History], missing []string, only string,
 func (a *api) queueTimeSeries(ctx context.Context, in *struct {
 	QueueParams
 	TimeSeriesParams
-}) (History, error) {
+}) (adminapi.History, error) {
 	if _, err := a.findQueue(in.Queue); err != nil {
-		return History{}, err
+		return adminapi.History{}, err
 	}
 	all, _, err := a.fetchTimeSeries(ctx, &timeSeriesRequest{TimeSeriesParams: in.TimeSeriesParams, Queue: in.Queue})
 	if err != nil {
-		return History{}, err
+		return adminapi.History{}, err
 	}
 	for _, r := range all[1:] { // every node has the totals of the cluster
-		all[0].value.merge(r.value, keepPoint)
+		mergeSeries(all[0].value, r.value, keepPoint)
 	}
 	return *all[0].value, nil
 }
 
-func (p Point) isGap() bool { return math.IsNaN(float64(p)) }
+func isGap(p adminapi.Point) bool { return math.IsNaN(float64(p)) }
 
-// length returns the number of points in each series.
-func (h *History) length() int {
+// seriesLength returns the number of points in each series.
+func seriesLength(h *adminapi.History) int {
 	for _, points := range h.Series {
 		return len(points)
 	}
 	return 0
 }
 
-// blank returns series with the same names and times as h, and no values.
-func (h *History) blank() *History {
-	b := &History{Start: h.Start, Step: h.Step, Series: map[string][]Point{}}
+// blankSeries returns series with the same names and times as h, and no values.
+func blankSeries(h *adminapi.History) *adminapi.History {
+	b := &adminapi.History{Start: h.Start, Step: h.Step, Series: map[string][]adminapi.Point{}}
 	for name, points := range h.Series {
-		b.Series[name] = slices.Repeat([]Point{Point(math.NaN())}, len(points))
+		b.Series[name] = slices.Repeat([]adminapi.Point{adminapi.Point(math.NaN())}, len(points))
 	}
 	return b
 }
 
 // keepPoint combines two measurements of the same thing.
-func keepPoint(_ string, first, _ Point) Point { return first }
+func keepPoint(_ string, first, _ adminapi.Point) adminapi.Point { return first }
 
 // addPoints combines the points of two nodes in the named series.
-func addPoints(name string, a, b Point) Point {
+func addPoints(name string, a, b adminapi.Point) adminapi.Point {
 	switch {
 	case name == "disk_free":
 		return min(a, b)
@@ -187,9 +188,9 @@ func addPoints(name string, a, b Point) Point {
 	return a + b
 }
 
-// merge combines each point of h with the point of n that is nearest in time. If only one of them
-// was measured, that one is the result.
-func (h *History) merge(n *History, combine func(name string, a, b Point) Point) {
+// mergeSeries combines each point of h with the point of n that is nearest in time. If only one of
+// them was measured, that one is the result.
+func mergeSeries(h *adminapi.History, n *adminapi.History, combine func(name string, a, b adminapi.Point) adminapi.Point) {
 	own, _ := time.Parse(time.RFC3339, h.Start) // both were formatted by Date
 	other, _ := time.Parse(time.RFC3339, n.Start)
 	for name, points := range h.Series {
@@ -202,8 +203,8 @@ func (h *History) merge(n *History, combine func(name string, a, b Point) Point)
 				continue
 			}
 			switch p := n.Series[name][at]; {
-			case p.isGap():
-			case sum.isGap():
+			case isGap(p):
+			case isGap(sum):
 				points[i] = p
 			default:
 				points[i] = combine(name, sum, p)

@@ -11,33 +11,15 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/history"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
+	"github.com/millrace-mq/millrace/internal/node/adminauth"
 	"github.com/millrace-mq/millrace/internal/node/historyservice"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/topic"
 )
 
-// TopicTree is a page of the topics in the message history.
-type TopicTree struct {
-	Page[PastTopic]
-	Since string `json:"since,omitempty" format:"date-time" doc:"Timestamp of the oldest message in the history. Omitted if the history is empty."`
-	Now   string `json:"now" format:"date-time" doc:"Current time on the node's clock."`
-	Gaps  []Gap  `json:"gaps,omitempty" doc:"Gaps in the history up to the requested time. Topics whose only messages fall into a gap are missing from the list. Present only if the request has the 'at' parameter."`
-}
-
-// PastTopic is a node of the history's topic tree: a topic, a prefix of other topics, or both.
-type PastTopic struct {
-	Topic        string           `json:"topic"`
-	Known        bool             `json:"known" doc:"Whether this entry is itself a topic. If false, it is only a prefix of other topics."`
-	Below        int              `json:"below,omitempty" doc:"Number of subtopics that are not listed because they are deeper than the requested depth."`
-	Message      *PastMessage     `json:"message,omitempty" doc:"Last message on the topic at the requested time. Omitted if the topic had no message yet, or if the message had expired or is unknown. A retained message that is older than the history has no timestamp."`
-	Unknown      history.GapCause `json:"unknown,omitempty" doc:"Reason why the topic's last message at the requested time is unknown; see docs/messaging/history.md for the values. Omitted if the message is known."`
-	Expired      bool             `json:"expired,omitempty" doc:"Whether the last message had expired at the requested time."`
-	LastRecorded *PastMessage     `json:"last_recorded,omitempty" doc:"Last message recorded in the history before the requested time. Present only if 'unknown' or 'expired' is set, so do not treat this message as the topic's value at the requested time."`
-	Omitted      int              `json:"omitted,omitempty" doc:"Payload size in bytes, if the payload was omitted from the response. Once a page holds 1 MiB of payloads, further payloads are omitted."`
-}
-
 func (a *api) registerTopicEndpoints() {
-	registerJSON(a, endpoint{request: "GET " + prefix + "history/topics", role: Viewer, summary: "Browse the topic tree of the message history, with each topic's last message at a point in time"}, a.topicTree)
+	registerJSON(a, endpoint{request: "GET " + prefix + "history/topics", role: adminauth.Viewer, summary: "Browse the topic tree of the message history, with each topic's last message at a point in time"}, a.topicTree)
 }
 
 func (a *api) topicTree(ctx context.Context, in *struct {
@@ -47,7 +29,7 @@ func (a *api) topicTree(ctx context.Context, in *struct {
 	Depth    int       `query:"depth" minimum:"0" default:"0" doc:"Number of topic levels to list below the prefix given in 'under'. 0 lists all levels."`
 	At       time.Time `query:"at" doc:"Point in time to query. Defaults to now."`
 	Paging
-}) (out TopicTree, err error) {
+}) (out adminapi.TopicTree, err error) {
 	if in.Under != "" && !strings.HasSuffix(in.Under, "/") {
 		return out, Invalid("parameter 'under': %q does not end with /", in.Under)
 	}
@@ -81,13 +63,13 @@ func (a *api) topicTree(ctx context.Context, in *struct {
 	}
 	if tree.Unread > 0 {
 		text := fmt.Sprintf("indexing the topics in the message history, %.0f %% done", 100*(1-tree.Unread))
-		return out, &Failure{Message: text, Code: "indexing", status: http.StatusServiceUnavailable}
+		return out, &adminapi.Failure{Message: text, Code: "indexing", Status: http.StatusServiceUnavailable}
 	}
 	values, gaps, err := history.LastValues(ctx, a.Past, q, tree, retained, cut)
 	if err != nil {
 		return out, err
 	}
-	out = TopicTree{Since: a.optionalDate(tree.Since), Now: Date(clock.Date(now)), Gaps: a.describeGaps(gaps)}
+	out = adminapi.TopicTree{Since: a.optionalDate(tree.Since), Now: adminapi.Date(clock.Date(now)), Gaps: a.describeGaps(gaps)}
 	out.Items = a.describeHistoryTopics(ctx, tree.Branches, values)
 	if tree.More {
 		out.Next = "/" + out.Items[len(out.Items)-1].Topic
@@ -129,12 +111,12 @@ func (nc *NodeComponents) addRetainedTopics(q *history.TopicTreeQuery) map[strin
 	return all
 }
 
-func (a *api) describeHistoryTopics(ctx context.Context, branches []history.TopicTreeNode, values []history.TopicValue) []PastTopic {
-	list, room := make([]PastTopic, len(branches)), maxRetainedPayloads
-	var messages []*PastMessage
+func (a *api) describeHistoryTopics(ctx context.Context, branches []history.TopicTreeNode, values []history.TopicValue) []adminapi.PastTopic {
+	list, room := make([]adminapi.PastTopic, len(branches)), maxRetainedPayloads
+	var messages []*adminapi.PastMessage
 	for i, b := range branches {
 		v := values[i]
-		list[i] = PastTopic{Topic: b.Topic, Known: b.Known, Below: b.Below, Omitted: b.Omitted, Unknown: v.Unknown, Expired: v.Expired}
+		list[i] = adminapi.PastTopic{Topic: b.Topic, Known: b.Known, Below: b.Below, Omitted: b.Omitted, Unknown: v.Unknown, Expired: v.Expired}
 		last := cmp.Or(v.Message, b.Last)
 		if last == nil {
 			continue

@@ -13,60 +13,11 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/insight"
 
 	"github.com/millrace-mq/millrace/internal/config"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
+	"github.com/millrace-mq/millrace/internal/node/adminauth"
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/topic"
 )
-
-// TraceQuery selects the events that a trace records. An event must match all fields that are set.
-type TraceQuery struct {
-	Client  string `json:"client,omitempty" doc:"Client ID. Traces the client's actions, the messages it receives, and the delivery of the messages it publishes."`
-	Topic   string `json:"topic,omitempty" doc:"Topic filter to trace."`
-	Address string `json:"address,omitempty" doc:"Client IP address or network to trace, such as 10.0.0.0/8."`
-}
-
-// NewTrace is the body of a request to start a trace.
-type NewTrace struct {
-	TraceQuery
-	Node     string `json:"node,omitempty" doc:"Node on which to run the trace. By default, the trace covers all cluster nodes that are running when the trace starts."`
-	Duration string `json:"lasting,omitempty" doc:"Duration of the trace. The default is 5m and the maximum is 1h."`
-}
-
-// Trace describes a time-limited recording of broker events.
-type Trace struct {
-	ID int `json:"id"`
-	TraceQuery
-	Ends    string   `json:"ends" format:"date-time"`
-	Ended   bool     `json:"ended"`
-	Records uint64   `json:"records"`
-	Lost    uint64   `json:"lost" doc:"Number of records discarded because the trace buffer was full. The oldest records are discarded first."`
-	Missing []string `json:"missing,omitempty" doc:"Cluster nodes on which the trace did not start. Only set in the response to the request that starts the trace."`
-}
-
-// TraceRecord is one event in a trace.
-type TraceRecord struct {
-	Seq      uint64 `json:"seq"`
-	Time     string `json:"time" format:"date-time"`
-	Event    string `json:"event" doc:"Type of event. Client events: 'connected', 'disconnected', 'connect_refused' (the broker refused a CONNECT), 'connection_refused' (the broker closed the connection because of a client error), 'subscribed' and 'subscribe_refused'. Message events: 'publish' (the broker received the message), 'publish_refused', 'matched' (the broker looked up matching subscriptions), 'denied' (a subscriber is not authorized to receive the message), 'sent', 'queued', 'dropped', 'acknowledged' (a subscriber acknowledged the message) and 'answered' (the broker responded to the publisher)."`
-	Client   string `json:"client,omitempty"`
-	Address  string `json:"address,omitempty"`
-	Topic    string `json:"topic,omitempty" doc:"Topic of the message, or topic filter of the subscription. Long values are truncated."`
-	QoS      int    `json:"qos"`
-	PacketID int    `json:"packet_id,omitempty"`
-	Code     int    `json:"code" doc:"MQTT 5.0 reason code."`
-	Reason   string `json:"reason,omitempty" doc:"Name of the reason code. Omitted for Success (0x00)."`
-	Detail   string `json:"detail,omitempty"`
-	Node     string `json:"node,omitempty" doc:"Node that recorded the event. Only set in a cluster, where each node numbers its records separately."`
-}
-
-// TraceRecords is a page of the records of a trace.
-type TraceRecords struct {
-	Items   []TraceRecord `json:"items"`
-	Next    uint64        `json:"next" doc:"Value to pass as the 'after' parameter of the next request. If the trace runs on several nodes, use 'cursor' instead."`
-	Cursor  string        `json:"cursor" doc:"Value to pass as the 'cursor' parameter of the next request."`
-	Skipped uint64        `json:"skipped,omitempty" doc:"Number of earlier records that were discarded before you could read them."`
-	Missing []string      `json:"missing,omitempty" doc:"Cluster nodes that did not respond."`
-	Ended   bool          `json:"ended" doc:"Whether the trace has ended and all its records have been returned."`
-}
 
 // TraceParams holds the path parameter that identifies a trace.
 type TraceParams struct {
@@ -75,11 +26,11 @@ type TraceParams struct {
 
 func (a *api) registerTraceEndpoints() {
 	const t = prefix + "traces"
-	registerJSON(a, endpoint{request: "GET " + t, role: Viewer, summary: "List active and recently ended traces"}, a.listTraces)
-	registerJSON(a, endpoint{request: "POST " + t, role: Operator, status: 201, summary: "Start a time-limited trace of a client, topic or address"}, a.startTrace)
-	registerJSON(a, endpoint{request: "GET " + t + "/{trace}/records", role: Viewer, summary: "Get the records of a trace, to find out why a message was not delivered or a client was refused"}, a.traceRecords)
-	registerJSON(a, endpoint{request: "GET " + prefix + "busiest", role: Viewer, summary: "List the clients or topics with the highest message rates, measured while the request runs"}, a.busiest)
-	registerAction(a, endpoint{request: "DELETE " + t + "/{trace}", role: Operator, summary: "Stop and delete a trace"}, a.endTrace)
+	registerJSON(a, endpoint{request: "GET " + t, role: adminauth.Viewer, summary: "List active and recently ended traces"}, a.listTraces)
+	registerJSON(a, endpoint{request: "POST " + t, role: adminauth.Operator, status: 201, summary: "Start a time-limited trace of a client, topic or address"}, a.startTrace)
+	registerJSON(a, endpoint{request: "GET " + t + "/{trace}/records", role: adminauth.Viewer, summary: "Get the records of a trace, to find out why a message was not delivered or a client was refused"}, a.traceRecords)
+	registerJSON(a, endpoint{request: "GET " + prefix + "busiest", role: adminauth.Viewer, summary: "List the clients or topics with the highest message rates, measured while the request runs"}, a.busiest)
+	registerAction(a, endpoint{request: "DELETE " + t + "/{trace}", role: adminauth.Operator, summary: "Stop and delete a trace"}, a.endTrace)
 }
 
 // tracesRPCRequest requests the list of a node's traces. If Start is set, the node starts a new
@@ -96,8 +47,8 @@ type tracesRPCRequest struct {
 }
 
 type tracesRPCResponse struct {
-	Traces  []Trace // the traces that the request selects
-	Records []TraceRecord
+	Traces  []adminapi.Trace // the traces that the request selects
+	Records []adminapi.TraceRecord
 	Ended   bool // the trace has ended, and has no further records
 }
 
@@ -109,7 +60,7 @@ func (nc *NodeComponents) handleTracesRPC(ctx context.Context, q *tracesRPCReque
 		if err != nil {
 			return nil, Conflict(err)
 		}
-		return &tracesRPCResponse{Traces: []Trace{nc.describeTrace(t)}}, nil
+		return &tracesRPCResponse{Traces: []adminapi.Trace{nc.describeTrace(t)}}, nil
 	}
 	for _, t := range nc.Broker.Traces().List() {
 		if q.ID != 0 && t.Number != q.ID {
@@ -126,7 +77,7 @@ func (nc *NodeComponents) handleTracesRPC(ctx context.Context, q *tracesRPCReque
 }
 
 // readTrace returns the records of t that q selects, and reports whether they are the last ones.
-func (nc *NodeComponents) readTrace(ctx context.Context, t *insight.Trace, q *tracesRPCRequest) (records []TraceRecord, last bool) {
+func (nc *NodeComponents) readTrace(ctx context.Context, t *insight.Trace, q *tracesRPCRequest) (records []adminapi.TraceRecord, last bool) {
 	ctx, cancel := context.WithTimeout(ctx, q.Wait)
 	defer cancel()
 	list, changed, ended := t.Events(q.After[nc.Name], q.Limit)
@@ -148,11 +99,11 @@ func (a *api) callTraces(ctx context.Context, node string, q *tracesRPCRequest) 
 }
 
 // mergeTraces combines the nodes' responses into one entry per trace.
-func mergeTraces(responses []nodeResponse[tracesRPCResponse]) []Trace {
-	all := []Trace{}
+func mergeTraces(responses []nodeResponse[tracesRPCResponse]) []adminapi.Trace {
+	all := []adminapi.Trace{}
 	for _, r := range responses {
 		for _, t := range r.value.Traces {
-			if at := slices.IndexFunc(all, func(other Trace) bool { return other.ID == t.ID }); at >= 0 {
+			if at := slices.IndexFunc(all, func(other adminapi.Trace) bool { return other.ID == t.ID }); at >= 0 {
 				all[at].Records = all[at].Records + t.Records
 				all[at].Lost = all[at].Lost + t.Lost
 				all[at].Ended = all[at].Ended && t.Ended
@@ -164,12 +115,12 @@ func mergeTraces(responses []nodeResponse[tracesRPCResponse]) []Trace {
 	return all
 }
 
-func (a *api) listTraces(ctx context.Context, in *NodeParam) (Page[Trace], error) {
+func (a *api) listTraces(ctx context.Context, in *adminapi.NodeParam) (adminapi.Page[adminapi.Trace], error) {
 	responses, missing, err := a.callTraces(ctx, in.Node, new(tracesRPCRequest))
-	return Page[Trace]{Items: mergeTraces(responses), Missing: missing}, err
+	return adminapi.Page[adminapi.Trace]{Items: mergeTraces(responses), Missing: missing}, err
 }
 
-func (a *api) startTrace(ctx context.Context, in *struct{ Body NewTrace }) (out Trace, err error) {
+func (a *api) startTrace(ctx context.Context, in *struct{ Body adminapi.NewTrace }) (out adminapi.Trace, err error) {
 	q, duration := &in.Body, 5*time.Minute
 	if q.Client == "" && q.Topic == "" && q.Address == "" {
 		return out, Invalid("set at least one of the fields 'client', 'topic' and 'address'")
@@ -217,7 +168,7 @@ func (a *api) traceRecords(ctx context.Context, in *struct {
 	After  uint64 `query:"after" doc:"The value of 'next' in the previous response. You can use this parameter instead of 'cursor' if the trace runs only on the responding node."`
 	LimitParam
 	Wait int `query:"wait" minimum:"0" maximum:"15" default:"0" doc:"Seconds to wait for a record if none is available yet (long polling)."`
-}) (out TraceRecords, err error) {
+}) (out adminapi.TraceRecords, err error) {
 	q := &tracesRPCRequest{ID: in.Trace, After: map[string]uint64{a.Name: in.After}, Limit: in.Limit, Wait: time.Duration(in.Wait) * time.Second}
 	if text, err := base64.RawURLEncoding.DecodeString(in.Cursor); err != nil || in.Cursor != "" && json.Unmarshal(text, &q.After) != nil || q.After == nil {
 		return out, Invalid(`invalid parameter "cursor"; use the value of "cursor" from the previous response`)
@@ -241,8 +192,8 @@ func (a *api) traceRecords(ctx context.Context, in *struct {
 
 // mergeRecords merges the records of all nodes and returns the oldest q.Limit of them. It advances
 // q.After past the returned records.
-func mergeRecords(responses []nodeResponse[tracesRPCResponse], q *tracesRPCRequest) TraceRecords {
-	out := TraceRecords{Items: []TraceRecord{}, Ended: true}
+func mergeRecords(responses []nodeResponse[tracesRPCResponse], q *tracesRPCRequest) adminapi.TraceRecords {
+	out := adminapi.TraceRecords{Items: []adminapi.TraceRecord{}, Ended: true}
 	for len(out.Items) < q.Limit {
 		var oldest *nodeResponse[tracesRPCResponse]
 		for i, r := range responses {
@@ -278,8 +229,8 @@ func (a *api) endTrace(ctx context.Context, in *TraceParams) error {
 
 func errNoTrace(id int, missing ...string) error { return errNotFoundOnNodes("trace", id, missing) }
 
-func (nc *NodeComponents) describeTrace(x *insight.Trace) Trace {
-	t := Trace{ID: x.Number, TraceQuery: TraceQuery{Client: x.Client, Topic: x.Topic}, Ends: nc.date(x.Ends)}
+func (nc *NodeComponents) describeTrace(x *insight.Trace) adminapi.Trace {
+	t := adminapi.Trace{ID: x.Number, TraceQuery: adminapi.TraceQuery{Client: x.Client, Topic: x.Topic}, Ends: nc.date(x.Ends)}
 	if x.Address.IsValid() {
 		t.Address = x.Address.String()
 	}
@@ -287,8 +238,8 @@ func (nc *NodeComponents) describeTrace(x *insight.Trace) Trace {
 	return t
 }
 
-func (nc *NodeComponents) describeTraceEvent(d *insight.TraceEvent) TraceRecord {
-	r := TraceRecord{
+func (nc *NodeComponents) describeTraceEvent(d *insight.TraceEvent) adminapi.TraceRecord {
+	r := adminapi.TraceRecord{
 		Seq: d.Seq, Time: nc.date(d.Time), Event: d.What, Client: d.Client, Topic: d.Topic, QoS: int(d.QoS), PacketID: int(d.ID),
 		Code: int(d.Code), Detail: d.Detail, Node: nc.clusterNodeName(),
 	}
@@ -301,15 +252,6 @@ func (nc *NodeComponents) describeTraceEvent(d *insight.TraceEvent) TraceRecord 
 	return r
 }
 
-// Busy holds the per-second traffic rates of one of the busiest clients or topics.
-type Busy struct {
-	Name        string  `json:"name" doc:"Client ID or topic. Long values are truncated."`
-	MessagesIn  float64 `json:"messages_in" doc:"Messages published per second."`
-	MessagesOut float64 `json:"messages_out" doc:"Messages delivered per second."`
-	BytesIn     float64 `json:"bytes_in" doc:"Payload bytes published per second."`
-	BytesOut    float64 `json:"bytes_out"`
-}
-
 // BusiestParams selects what is measured for the list of the busiest clients or topics.
 type BusiestParams struct {
 	By      string `query:"by" enum:"clients,topics" required:"true"`
@@ -318,37 +260,39 @@ type BusiestParams struct {
 	LimitParam
 }
 
-func (nc *NodeComponents) localBusiest(ctx context.Context, in *BusiestParams) (*[]Busy, error) {
+func (nc *NodeComponents) localBusiest(ctx context.Context, in *BusiestParams) (*[]adminapi.Busy, error) {
 	list, topics, counted, err := nc.Broker.Busiest(ctx, time.Duration(in.Seconds)*time.Second, in.Client)
 	if in.By == "topics" {
 		list = topics
 	}
-	all := make([]Busy, min(len(list), in.Limit))
+	all := make([]adminapi.Busy, min(len(list), in.Limit))
 	for i, x := range list[:len(all)] {
 		s := counted.Seconds()
-		all[i] = Busy{Name: x.Name, MessagesIn: float64(x.In) / s, MessagesOut: float64(x.Out) / s, BytesIn: float64(x.BytesIn) / s, BytesOut: float64(x.BytesOut) / s}
+		all[i] = adminapi.Busy{Name: x.Name, MessagesIn: float64(x.In) / s, MessagesOut: float64(x.Out) / s, BytesIn: float64(x.BytesIn) / s, BytesOut: float64(x.BytesOut) / s}
 	}
 	return &all, err
 }
 
 func (a *api) busiest(ctx context.Context, in *struct {
 	BusiestParams
-	NodeParam
-}) (Page[Busy], error) {
+	adminapi.NodeParam
+}) (adminapi.Page[adminapi.Busy], error) {
 	call := peerCall{method: "Busiest", node: in.Node, timeout: time.Duration(in.Seconds) * time.Second}
 	responses, missing, err := callNodes(ctx, &a.NodeComponents, call, &in.BusiestParams, a.localBusiest)
-	all, index := []Busy{}, map[string]int{}
+	all, index := []adminapi.Busy{}, map[string]int{}
 	for _, r := range responses {
 		for _, b := range *r.value {
 			at, known := index[b.Name]
 			if !known {
-				at, index[b.Name], all = len(all), len(all), append(all, Busy{Name: b.Name})
+				at, index[b.Name], all = len(all), len(all), append(all, adminapi.Busy{Name: b.Name})
 			}
 			sum := &all[at]
 			sum.MessagesIn, sum.MessagesOut = sum.MessagesIn+b.MessagesIn, sum.MessagesOut+b.MessagesOut
 			sum.BytesIn, sum.BytesOut = sum.BytesIn+b.BytesIn, sum.BytesOut+b.BytesOut
 		}
 	}
-	slices.SortStableFunc(all, func(x, y Busy) int { return cmp.Compare(y.MessagesIn+y.MessagesOut, x.MessagesIn+x.MessagesOut) })
-	return Page[Busy]{Items: all[:min(len(all), in.Limit)], Missing: missing}, err
+	slices.SortStableFunc(all, func(x, y adminapi.Busy) int {
+		return cmp.Compare(y.MessagesIn+y.MessagesOut, x.MessagesIn+x.MessagesOut)
+	})
+	return adminapi.Page[adminapi.Busy]{Items: all[:min(len(all), in.Limit)], Missing: missing}, err
 }

@@ -8,16 +8,14 @@ import (
 	"sync"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
+	"github.com/millrace-mq/millrace/internal/node/adminauth"
 	"github.com/millrace-mq/millrace/internal/node/bans"
 	"github.com/millrace-mq/millrace/internal/protocol/drop"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/queues"
 	"github.com/millrace-mq/millrace/internal/store/partition"
 )
-
-// MaxPurgedUsers is the maximum number of users in one request about their messages. It keeps one
-// purge from displacing its own entries from the ban list.
-const MaxPurgedUsers = 1000
 
 // countTimeout limits the counting of messages, which reads the backlogs from disk.
 const countTimeout = 3 * time.Second
@@ -27,24 +25,18 @@ type UserNames struct {
 	Users []string `query:"user,explode" required:"true" doc:"Name of a user, which need not exist. Repeatable, up to 1,000 times."`
 }
 
-// UserMessages describes the messages that some users have published.
-type UserMessages struct {
-	Queued     int  `json:"queued" doc:"Number of copies that wait in sessions, in backlogs, and in the queues and connectors that record the publisher."`
-	Incomplete bool `json:"incomplete,omitempty" doc:"Whether there may be more, because a node did not respond or counting took too long."`
-}
-
 func (a *api) registerUserMessageEndpoints() {
 	const m = prefix + "user-messages"
-	registerJSON(a, endpoint{request: "GET " + m, role: Operator, summary: "Count the queued messages that users have published"}, a.countUserMessages)
-	registerAction(a, endpoint{request: "DELETE " + m, role: Admin, summary: "Delete the queued and retained messages that users have published", timeout: purgeTimeout}, a.purgeUserMessages)
+	registerJSON(a, endpoint{request: "GET " + m, role: adminauth.Operator, summary: "Count the queued messages that users have published"}, a.countUserMessages)
+	registerAction(a, endpoint{request: "DELETE " + m, role: adminauth.Admin, summary: "Delete the queued and retained messages that users have published", timeout: purgeTimeout}, a.purgeUserMessages)
 }
 
 // purgeTimeout limits a purge, which reads the queues that record the publisher.
 const purgeTimeout = 30 * time.Minute
 
 func (u *UserNames) check() error {
-	if len(u.Users) == 0 || len(u.Users) > MaxPurgedUsers || slices.Contains(u.Users, "") {
-		return Invalid("parameter user: give 1 to %d names, none of them empty", MaxPurgedUsers)
+	if len(u.Users) == 0 || len(u.Users) > adminapi.MaxPurgedUsers || slices.Contains(u.Users, "") {
+		return Invalid("parameter user: give 1 to %d names, none of them empty", adminapi.MaxPurgedUsers)
 	}
 	return nil
 }
@@ -58,14 +50,14 @@ func setOfNames(names []string) map[string]bool {
 }
 
 // localUserMessages counts the messages in the sessions of this node.
-func (nc *NodeComponents) localUserMessages(ctx context.Context, in *UserNames) (*UserMessages, error) {
+func (nc *NodeComponents) localUserMessages(ctx context.Context, in *UserNames) (*adminapi.UserMessages, error) {
 	ctx, cancel := context.WithTimeout(ctx, countTimeout)
 	defer cancel()
 	count, isComplete := nc.Broker.Access.CountQueued(ctx, setOfNames(in.Users))
-	return &UserMessages{Queued: count, Incomplete: !isComplete}, nil
+	return &adminapi.UserMessages{Queued: count, Incomplete: !isComplete}, nil
 }
 
-func (a *api) countUserMessages(ctx context.Context, in *UserNames) (out UserMessages, err error) {
+func (a *api) countUserMessages(ctx context.Context, in *UserNames) (out adminapi.UserMessages, err error) {
 	if err := in.check(); err != nil {
 		return out, err
 	}
@@ -83,7 +75,7 @@ func (a *api) countUserMessages(ctx context.Context, in *UserNames) (out UserMes
 }
 
 // countInQueues counts the messages in backlogs and in the queues that record the publisher.
-func (a *api) countInQueues(ctx context.Context, users map[string]bool) (out UserMessages) {
+func (a *api) countInQueues(ctx context.Context, users map[string]bool) (out adminapi.UserMessages) {
 	ctx, cancel := context.WithTimeout(ctx, countTimeout)
 	defer cancel()
 	add := func(q *queues.Queue, match func(*partition.Message) bool) {

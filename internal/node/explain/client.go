@@ -10,7 +10,7 @@ import (
 	"strings"
 
 	"github.com/millrace-mq/millrace/internal/broker/insight"
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 )
 
 func (e *Explainer) addFinding(format string, args ...any) {
@@ -19,7 +19,7 @@ func (e *Explainer) addFinding(format string, args ...any) {
 
 // explainOverload adds a finding if a node is delaying new connections.
 func (e *Explainer) explainOverload() {
-	var o admin.Overview
+	var o adminapi.Overview
 	if err := e.Get(e.onNode("/api/v1/overview"), &o); err != nil {
 		return // for example, a tenant's key cannot read alarms
 	}
@@ -31,7 +31,7 @@ func (e *Explainer) explainOverload() {
 }
 
 func (e *Explainer) explainAddress(address string) error {
-	var page admin.Page[admin.Refusal]
+	var page adminapi.Page[adminapi.Refusal]
 	if err := e.Get(e.onNode("/api/v1/refusals?address="+url.QueryEscape(address)), &page); err != nil {
 		return err
 	}
@@ -44,14 +44,14 @@ func (e *Explainer) explainAddress(address string) error {
 }
 
 func (e *Explainer) explainClient(id, topic string) error {
-	var c admin.ClientDetail
-	var f *admin.Failure
+	var c adminapi.ClientDetail
+	var f *adminapi.Failure
 	if err := e.fetchConnections(id); err != nil {
 		return err
 	}
-	err := e.Get(admin.PathOf("/api/v1/clients", id), &c)
+	err := e.Get(adminapi.PathOf("/api/v1/clients", id), &c)
 	if errors.As(err, &f) && (f.Code == "not_found" || f.Code == "in_tenant") {
-		var page admin.Page[admin.Refusal]
+		var page adminapi.Page[adminapi.Refusal]
 		if err := e.Get(e.onNode("/api/v1/refusals?client="+url.QueryEscape(id)), &page); err != nil {
 			return err
 		}
@@ -69,7 +69,7 @@ func (e *Explainer) explainClient(id, topic string) error {
 		return err
 	}
 	e.Missing = c.Missing
-	c.Refusals = slices.DeleteFunc(c.Refusals, func(r admin.Refusal) bool { return e.node != "" && r.Node != e.node })
+	c.Refusals = slices.DeleteFunc(c.Refusals, func(r adminapi.Refusal) bool { return e.node != "" && r.Node != e.node })
 	e.describeSession(&c)
 	e.describeRefusals(c.Refusals)
 	if !c.Connected {
@@ -91,11 +91,11 @@ func (e *Explainer) explainHandshakes() {
 		address = e.Connections[0].Address
 	}
 	at, err := netip.ParseAddrPort(address)
-	var page admin.Page[admin.Refusal]
+	var page adminapi.Page[adminapi.Refusal]
 	if err != nil || e.Get(e.onNode("/api/v1/refusals?address="+url.QueryEscape(at.Addr().String())), &page) != nil {
 		return // for example, a tenant's key cannot list refusals
 	}
-	failed := slices.DeleteFunc(page.Items, func(r admin.Refusal) bool { return r.What != insight.HandshakeFailed })
+	failed := slices.DeleteFunc(page.Items, func(r adminapi.Refusal) bool { return r.What != insight.HandshakeFailed })
 	if len(failed) > 0 {
 		e.addFinding("Connections from its last address, %v, have failed before they could send a client ID:", at.Addr())
 		own := e.Refusals
@@ -106,7 +106,7 @@ func (e *Explainer) explainHandshakes() {
 
 // describeMissingSession adds findings for a name that has no session on the node. The name is a
 // client ID or a destination such as a queue.
-func (e *Explainer) describeMissingSession(name string, refusals []admin.Refusal) {
+func (e *Explainer) describeMissingSession(name string, refusals []adminapi.Refusal) {
 	none := "There is no record of messages dropped for " + printable(name) + "."
 	switch {
 	case strings.HasPrefix(name, "$"):
@@ -125,7 +125,7 @@ func (e *Explainer) describeMissingSession(name string, refusals []admin.Refusal
 }
 
 // describeSession adds findings about a client's connection state and the cause of any backlog.
-func (e *Explainer) describeSession(c *admin.ClientDetail) {
+func (e *Explainer) describeSession(c *adminapi.ClientDetail) {
 	e.Client = c
 	if c.Connected {
 		e.addFinding("%s has been connected from %s since %s.", printable(c.ID), c.Address, e.formatTime(c.Since))
@@ -148,7 +148,7 @@ func (e *Explainer) describeSession(c *admin.ClientDetail) {
 }
 
 // describeAccess adds findings about a client's certificate and quotas.
-func (e *Explainer) describeAccess(c *admin.ClientDetail) {
+func (e *Explainer) describeAccess(c *adminapi.ClientDetail) {
 	if c.CertificateExpires != "" {
 		e.addFinding("Its certificate was issued by %s, and is valid until %s.", printable(c.Issuer), e.formatDate(c.CertificateExpires))
 	}
@@ -161,8 +161,8 @@ func (e *Explainer) describeAccess(c *admin.ClientDetail) {
 }
 
 // describeRefusals adds a finding for each rejected operation, with its reason.
-func (e *Explainer) describeRefusals(list []admin.Refusal) {
-	e.Refusals = append([]admin.Refusal{}, list...)
+func (e *Explainer) describeRefusals(list []adminapi.Refusal) {
+	e.Refusals = append([]adminapi.Refusal{}, list...)
 	for _, r := range list {
 		when := "at " + e.formatTime(r.Last)
 		if r.Times > 1 {
@@ -187,8 +187,8 @@ func (e *Explainer) describeRefusals(list []admin.Refusal) {
 // explainMessage adds findings on whether a message published to topic would reach the client.
 func (e *Explainer) explainMessage(topic string) error {
 	c := e.Client
-	var fitting []admin.Subscription
-	err := eachPage(e, "/api/v1/subscriptions", url.Values{"client": {c.ID}, "topic": {topic}}, func(page []admin.Subscription) (bool, error) {
+	var fitting []adminapi.Subscription
+	err := eachPage(e, "/api/v1/subscriptions", url.Values{"client": {c.ID}, "topic": {topic}}, func(page []adminapi.Subscription) (bool, error) {
 		fitting = append(fitting, page...)
 		return len(fitting) == 0, nil
 	})

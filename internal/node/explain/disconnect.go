@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/config"
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
 )
 
@@ -61,7 +61,7 @@ func formatRoughDuration(d time.Duration) string {
 }
 
 // describeOffline adds findings on when and why an offline client left, and on its session.
-func (e *Explainer) describeOffline(c *admin.Client) {
+func (e *Explainer) describeOffline(c *adminapi.Client) {
 	if c.Since == "" {
 		e.addFinding("%s is offline.", printable(c.ID))
 	} else {
@@ -80,8 +80,8 @@ func (e *Explainer) describeOffline(c *admin.Client) {
 
 // fetchConnections stores the recently ended connections of a client.
 func (e *Explainer) fetchConnections(id string) error {
-	var page admin.Page[admin.EndedConnection]
-	err := e.Get(admin.PathOf("/api/v1/clients", id, "connections"), &page)
+	var page adminapi.Page[adminapi.EndedConnection]
+	err := e.Get(adminapi.PathOf("/api/v1/clients", id, "connections"), &page)
 	e.Connections = page.Items
 	return err
 }

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/internal/protocol/drop"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/topic"
@@ -20,9 +20,9 @@ const maxEvents = 50_000
 // order. If the clients slice is empty, it returns the subscription events of all clients, and the
 // drop events for destinations other than clients, such as shared subscription groups. The bool
 // result is false if the list was truncated at maxEvents.
-func (e *Explainer) fetchEvents(m *admin.PastMessage, clients []string) (list []admin.PastEvent, whole bool, err error) {
+func (e *Explainer) fetchEvents(m *adminapi.PastMessage, clients []string) (list []adminapi.PastEvent, whole bool, err error) {
 	v := url.Values{"topic": {m.Topic}, "published": {m.Time}, "client": clients, "limit": {"1000"}}
-	err = eachPage(e, "/api/v1/history/events", v, func(page []admin.PastEvent) (bool, error) {
+	err = eachPage(e, "/api/v1/history/events", v, func(page []adminapi.PastEvent) (bool, error) {
 		list = append(list, page...)
 		return len(list) < maxEvents, nil
 	})
@@ -31,7 +31,7 @@ func (e *Explainer) fetchEvents(m *admin.PastMessage, clients []string) (list []
 
 // happenedAfter reports whether event e happened after message m was published. If both have the
 // same timestamp, a disconnect or unsubscribe counts as later and any other event as earlier.
-func happenedAfter(e *admin.PastEvent, m *admin.PastMessage) bool {
+func happenedAfter(e *adminapi.PastEvent, m *adminapi.PastMessage) bool {
 	c := parseAPITime(e.Time).Compare(parseAPITime(m.Time))
 	return c > 0 || c == 0 && (e.Kind == "unsubscribed" || e.Kind == "disconnected")
 }
@@ -39,7 +39,7 @@ func happenedAfter(e *admin.PastEvent, m *admin.PastMessage) bool {
 // matchingSubscription is a subscription that matches a message's topic, either now or when the
 // message was published.
 type matchingSubscription struct {
-	admin.Subscription
+	adminapi.Subscription
 	// began and ended are the times at which the client subscribed and unsubscribed. They describe
 	// only the first of these events after the message was published, so at most one of them is
 	// set.
@@ -48,15 +48,15 @@ type matchingSubscription struct {
 
 // mergeSubscriptions combines the current subscriptions with the subscription events since m was
 // published. Subscriptions that existed at publish time are sorted first.
-func mergeSubscriptions(m *admin.PastMessage, now []admin.Subscription, events []admin.PastEvent) (list []matchingSubscription) {
-	first := map[[2]string]*admin.PastEvent{}
+func mergeSubscriptions(m *adminapi.PastMessage, now []adminapi.Subscription, events []adminapi.PastEvent) (list []matchingSubscription) {
+	first := map[[2]string]*adminapi.PastEvent{}
 	for i := range events {
 		e := &events[i]
 		if key := [2]string{e.Client, e.Filter}; e.Filter != "" && first[key] == nil && happenedAfter(e, m) {
 			first[key] = e
 			if e.Kind == "unsubscribed" {
 				group, _, _, _ := topic.ParseShared(e.Filter) // the node validated the filter
-				s := admin.Subscription{Client: e.Client, Filter: e.Filter, Group: group, QoS: e.QoS, NoLocal: e.NoLocal}
+				s := adminapi.Subscription{Client: e.Client, Filter: e.Filter, Group: group, QoS: e.QoS, NoLocal: e.NoLocal}
 				list = append(list, matchingSubscription{Subscription: s, ended: e.Time})
 			}
 		}
@@ -76,12 +76,12 @@ func mergeSubscriptions(m *admin.PastMessage, now []admin.Subscription, events [
 
 // clientEventSummary summarizes the recorded events for one client and one message.
 type clientEventSummary struct {
-	drop       *admin.PastEvent // event that records the drop of the message, if any
-	connection *admin.PastEvent // first disconnect or reconnect after the message
-	complete   bool             // true if no events are missing
+	drop       *adminapi.PastEvent // event that records the drop of the message, if any
+	connection *adminapi.PastEvent // first disconnect or reconnect after the message
+	complete   bool                // true if no events are missing
 }
 
-func summarizeClientEvents(m *admin.PastMessage, client string, events []admin.PastEvent, whole bool) clientEventSummary {
+func summarizeClientEvents(m *adminapi.PastMessage, client string, events []adminapi.PastEvent, whole bool) clientEventSummary {
 	payload := m.PayloadBase64
 	if m.Payload != nil {
 		payload = []byte(*m.Payload)
@@ -158,7 +158,7 @@ func (e *Explainer) explainNonClientDrops() error {
 }
 
 // wasOffline reports whether the client was disconnected when the message was published.
-func (ces *clientEventSummary) wasOffline(c *admin.ClientDetail) bool {
+func (ces *clientEventSummary) wasOffline(c *adminapi.ClientDetail) bool {
 	if ces.connection != nil {
 		return ces.connection.Kind == "resumed"
 	}

@@ -16,25 +16,26 @@ import (
 	"unicode/utf8"
 
 	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 )
 
 // Explanation holds the findings as sentences, and the data that they are based on.
 type Explanation struct {
-	Findings []string            `json:"findings"`
-	Client   *admin.ClientDetail `json:"client,omitempty"`
+	Findings []string               `json:"findings"`
+	Client   *adminapi.ClientDetail `json:"client,omitempty"`
 	// Recently ended, newest first.
-	Connections []admin.EndedConnection `json:"connections,omitempty"`
-	Refusals    []admin.Refusal         `json:"refusals"`
-	Message     *admin.PastMessage      `json:"message,omitempty"`
-	Receivers   []ReceiverOutcome       `json:"receivers,omitempty"`
-	Missing     []string                `json:"missing,omitempty"` // nodes that did not respond
+	Connections []adminapi.EndedConnection `json:"connections,omitempty"`
+	Refusals    []adminapi.Refusal         `json:"refusals"`
+	Message     *adminapi.PastMessage      `json:"message,omitempty"`
+	Receivers   []ReceiverOutcome          `json:"receivers,omitempty"`
+	Missing     []string                   `json:"missing,omitempty"` // nodes that did not respond
 }
 
 // An Explainer builds one Explanation. It is not safe for concurrent use.
 type Explainer struct {
 	// Get requests a path of the admin API, with its query, and decodes the response into result.
-	// It returns an error response as an *admin.Failure.
+	// It returns an error response as an *adminapi.Failure.
 	Get    func(path string, result any) error
 	Zone   *time.Location // of the times in findings
 	Tenant tenant.ID      // for the commands that findings suggest; may be empty
@@ -44,13 +45,13 @@ type Explainer struct {
 }
 
 // Findings implements admin.Options.Explain.
-func Findings(q *admin.ExplainQuery, zone *time.Location, get func(path string, result any) error) ([]string, error) {
+func Findings(q *adminapi.ExplainQuery, zone *time.Location, get func(path string, result any) error) ([]string, error) {
 	x, err := (&Explainer{Get: get, Zone: zone}).Explain(q)
 	return x.Findings, err
 }
 
 // Explain answers q. The result is never nil, but incomplete after an error.
-func (e *Explainer) Explain(q *admin.ExplainQuery) (*Explanation, error) {
+func (e *Explainer) Explain(q *adminapi.ExplainQuery) (*Explanation, error) {
 	e.node = q.Node
 	_, notAddress := netip.ParseAddr(q.Client)
 	var err error
@@ -76,7 +77,7 @@ func (e *Explainer) Explain(q *admin.ExplainQuery) (*Explanation, error) {
 }
 
 // Describe returns findings about a client that the caller has already fetched.
-func (e *Explainer) Describe(c *admin.ClientDetail) ([]string, error) {
+func (e *Explainer) Describe(c *adminapi.ClientDetail) ([]string, error) {
 	if err := e.fetchConnections(c.ID); err != nil {
 		return nil, err
 	}
@@ -99,14 +100,14 @@ func (d deniedError) Error() string { return "denied: " + string(d) }
 
 // checkReceiveACL checks whether the current ACL rules allow c to receive topic. It returns a
 // deniedError if they do not.
-func (e *Explainer) checkReceiveACL(c *admin.Client, topic string) error {
+func (e *Explainer) checkReceiveACL(c *adminapi.Client, topic string) error {
 	t, id := tenant.Split(c.ID)
 	query := url.Values{"user": {c.User}, "client": {id}, "listener": {c.Listener}, "tenant": {string(t)}, "receive": {t.LocalFilter(topic)}}
 	if host, err := netip.ParseAddrPort(c.Address); err == nil {
 		query.Set("address", host.Addr().Unmap().String())
 	}
 	maps.DeleteFunc(query, func(_ string, values []string) bool { return values[0] == "" })
-	var v admin.Verdict
+	var v adminapi.Verdict
 	if err := e.Get("/api/v1/access/test?"+query.Encode(), &v); err != nil || v.Allowed {
 		return err
 	}
@@ -116,7 +117,7 @@ func (e *Explainer) checkReceiveACL(c *admin.Client, topic string) error {
 // eachPage fetches a paginated list, until its end or until visit returns false or an error.
 func eachPage[T any](e *Explainer, path string, parameters url.Values, visit func([]T) (more bool, err error)) error {
 	for v := maps.Clone(parameters); ; {
-		var page admin.Page[T]
+		var page adminapi.Page[T]
 		if err := e.Get(path+"?"+v.Encode(), &page); err != nil {
 			return err
 		}

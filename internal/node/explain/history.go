@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/history"
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/adminapi"
 )
 
 // ReceiverOutcome is the result of delivering a message to one subscriber.
@@ -36,8 +36,8 @@ const (
 
 // explainPast finds a message in the history and adds its delivery outcome for client, or for all
 // subscribers if client is empty.
-func (e *Explainer) explainPast(s *admin.ExplainQuery, client string) error {
-	e.Refusals = []admin.Refusal{}
+func (e *Explainer) explainPast(s *adminapi.ExplainQuery, client string) error {
+	e.Refusals = []adminapi.Refusal{}
 	v := url.Values{"filter": {cmp.Or(s.Filter, "#")}}
 	if !s.At.IsZero() {
 		v.Set("since", s.At.Add(-searchWindow).Format(time.RFC3339Nano))
@@ -45,7 +45,7 @@ func (e *Explainer) explainPast(s *admin.ExplainQuery, client string) error {
 	}
 	// The query for history gaps makes all nodes flush their buffered history. Run it first, so
 	// that the search below can also find a message that was still buffered.
-	var gaps admin.Page[admin.Gap]
+	var gaps adminapi.Page[adminapi.Gap]
 	err := e.Get("/api/v1/history/gaps?"+v.Encode(), &gaps)
 	if err == nil {
 		e.Message, err = e.findMessage(s, v)
@@ -66,12 +66,12 @@ func (e *Explainer) explainPast(s *admin.ExplainQuery, client string) error {
 
 // findMessage returns the matching message closest to --at, or the latest one if --at is not set.
 // It returns nil if no message matches.
-func (e *Explainer) findMessage(s *admin.ExplainQuery, within url.Values) (found *admin.PastMessage, err error) {
+func (e *Explainer) findMessage(s *adminapi.ExplainQuery, within url.Values) (found *adminapi.PastMessage, err error) {
 	sides := []url.Values{{"order": {"newest"}}}
 	if !s.At.IsZero() {
 		sides = []url.Values{{"order": {"newest"}, "until": {s.At.Format(time.RFC3339Nano)}}, {"since": {s.At.Format(time.RFC3339Nano)}}}
 	}
-	distance := func(m *admin.PastMessage) time.Duration { return parseAPITime(m.Time).Sub(s.At).Abs() }
+	distance := func(m *adminapi.PastMessage) time.Duration { return parseAPITime(m.Time).Sub(s.At).Abs() }
 	for _, side := range sides {
 		v := url.Values{"limit": {"1"}}
 		if s.Payload != "" {
@@ -79,7 +79,7 @@ func (e *Explainer) findMessage(s *admin.ExplainQuery, within url.Values) (found
 		}
 		maps.Copy(v, within)
 		maps.Copy(v, side)
-		var page admin.Page[admin.PastMessage]
+		var page adminapi.Page[adminapi.PastMessage]
 		if err := e.Get("/api/v1/history/messages?"+v.Encode(), &page); err != nil {
 			return nil, err
 		}
@@ -98,7 +98,7 @@ func parseAPITime(text string) time.Time {
 }
 
 // describeNotFound adds findings on why the history may have no matching message.
-func (e *Explainer) describeNotFound(s *admin.ExplainQuery, gaps []admin.Gap) {
+func (e *Explainer) describeNotFound(s *adminapi.ExplainQuery, gaps []adminapi.Gap) {
 	if s.At.IsZero() {
 		e.addFinding("No matching message was found in the history.")
 	} else {
@@ -112,7 +112,7 @@ func (e *Explainer) describeNotFound(s *admin.ExplainQuery, gaps []admin.Gap) {
 
 // describePublish adds findings on when m was published, by which client, and to how many
 // destinations.
-func (e *Explainer) describePublish(m *admin.PastMessage) {
+func (e *Explainer) describePublish(m *adminapi.PastMessage) {
 	payload := fmt.Sprint(len(m.PayloadBase64), " bytes")
 	if m.Payload != nil {
 		payload = printable(fmt.Sprintf("%.200s", *m.Payload))
@@ -153,7 +153,7 @@ func (e *Explainer) explainReceivers(client string) error {
 	if err != nil {
 		return err
 	}
-	var gaps admin.Page[admin.Gap]
+	var gaps adminapi.Page[adminapi.Gap]
 	v := url.Values{"filter": {history.EventTopic}, "since": {e.Message.Time}}
 	if err := e.Get("/api/v1/history/gaps?"+v.Encode(), &gaps); err != nil {
 		return err
@@ -179,13 +179,13 @@ func (e *Explainer) explainReceivers(client string) error {
 
 // fetchSubscribers returns the current and former subscriptions that match m, limited to one client
 // unless client is empty. The bool result is false if there were too many events to read them all.
-func (e *Explainer) fetchSubscribers(m *admin.PastMessage, client string) (list []matchingSubscription, whole bool, err error) {
-	var now []admin.Subscription
+func (e *Explainer) fetchSubscribers(m *adminapi.PastMessage, client string) (list []matchingSubscription, whole bool, err error) {
+	var now []adminapi.Subscription
 	v := url.Values{"topic": {m.Topic}}
 	if client != "" {
 		v.Set("client", client)
 	}
-	err = eachPage(e, "/api/v1/subscriptions", v, func(page []admin.Subscription) (bool, error) {
+	err = eachPage(e, "/api/v1/subscriptions", v, func(page []adminapi.Subscription) (bool, error) {
 		now = append(now, page...)
 		return len(now) <= maxExplainedSubscribers, nil
 	})
@@ -198,14 +198,14 @@ func (e *Explainer) fetchSubscribers(m *admin.PastMessage, client string) (list 
 
 // determineOutcome returns the delivery outcome of m for one subscription. It prefers a recorded
 // event, then the contents of the client's session, and otherwise infers the outcome.
-func (e *Explainer) determineOutcome(m *admin.PastMessage, s *matchingSubscription, r clientEventSummary) (outcome, detail string) {
+func (e *Explainer) determineOutcome(m *adminapi.PastMessage, s *matchingSubscription, r clientEventSummary) (outcome, detail string) {
 	outcome, detail = e.recordedOutcome(&r, s)
 	if outcome != "" {
 		return outcome, detail
 	}
-	var c admin.ClientDetail
+	var c adminapi.ClientDetail
 	var rights error
-	if err := e.Get(admin.PathOf("/api/v1/clients", s.Client), &c); err == nil {
+	if err := e.Get(adminapi.PathOf("/api/v1/clients", s.Client), &c); err == nil {
 		rights = e.checkReceiveACL(&c.Client, m.Topic)
 	} else if s.ended == "" { // If the subscription has ended, a missing session is not an error.
 		return "unknown", "unknown: " + err.Error()
@@ -222,7 +222,7 @@ func (e *Explainer) determineOutcome(m *admin.PastMessage, s *matchingSubscripti
 
 // findInSession looks for m among the client's queued and in-flight messages. It returns empty
 // strings if m is not there.
-func findInSession(m *admin.PastMessage, c *admin.ClientDetail) (outcome, detail string) {
+func findInSession(m *adminapi.PastMessage, c *adminapi.ClientDetail) (outcome, detail string) {
 	for _, o := range c.Messages {
 		switch same := o.Topic == m.Topic || strings.HasPrefix(o.Topic, "$history/") && strings.HasSuffix(o.Topic, "/"+m.Topic); {
 		case !same:
@@ -245,12 +245,12 @@ func findInSession(m *admin.PastMessage, c *admin.ClientDetail) (outcome, detail
 
 // inferOutcome infers the outcome of a message that is not in the session and has no recorded drop.
 // rights is the result of checkReceiveACL.
-func (e *Explainer) inferOutcome(m *admin.PastMessage, s *matchingSubscription, c *admin.ClientDetail, r *clientEventSummary, rights error) (outcome, detail string) {
+func (e *Explainer) inferOutcome(m *adminapi.PastMessage, s *matchingSubscription, c *adminapi.ClientDetail, r *clientEventSummary, rights error) (outcome, detail string) {
 	at, qos := parseAPITime(m.Time), min(m.QoS, s.QoS)
 	no, denied := errors.AsType[deniedError](rights)
 	// A full session queue drops older messages in favor of newer ones, so any drop after the
 	// publish time could have been this message.
-	dropped := slices.IndexFunc(c.Refusals, func(r admin.Refusal) bool { return r.What == "messages dropped" && !parseAPITime(r.Last).Before(at) })
+	dropped := slices.IndexFunc(c.Refusals, func(r adminapi.Refusal) bool { return r.What == "messages dropped" && !parseAPITime(r.Last).Before(at) })
 	switch {
 	case m.Receivers != nil && *m.Receivers == 0:
 		return "later", "inferred: the client was not subscribed at publish time"

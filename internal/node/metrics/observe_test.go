@@ -85,3 +85,20 @@ func TestReferenceIsCurrent(t *testing.T) {
 		t.Errorf("%s is not current: make docs", page)
 	}
 }
+
+// The file lists the metrics of a release, and is never changed.
+func TestMetricNamesOnlyGrow(t *testing.T) {
+	text, err := os.ReadFile("testdata/names-0.1.txt")
+	if err != nil {
+		t.Fatal(err)
+	}
+	current := map[string]bool{}
+	for _, m := range metrics() {
+		current[m.name] = true
+	}
+	for name := range strings.FieldsSeq(string(text)) {
+		if !current[name] {
+			t.Errorf("the metric %s is gone, which breaks dashboards and alerts", name)
+		}
+	}
+}
