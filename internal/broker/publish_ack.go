@@ -383,7 +383,7 @@ func (w *Worker) NotePublisher(to AckTarget) {
 // for, so ackWhenSaved does nothing and returns false.
 func (c *Connection) ackWhenSaved(p *Publication, a *pendingAck, to AckTarget, answer session.PublishAck) bool {
 	if to.ticket != 0 {
-		c.enterSessionWindow(p.w, a, p.m.Size(), answer.Code == mqtt.Success)
+		to.client.enterSessionWindow(p.w, a, p.m.Size(), answer.Code == mqtt.Success)
 	}
 	if a == nil {
 		return false

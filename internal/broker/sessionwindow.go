@@ -57,13 +57,13 @@ func (w *Worker) after(delay time.Duration, task func(*Worker)) {
 }
 
 // enterSessionWindow counts a QoS 1 or 2 message of size bytes that has been routed. a is nil if
-// its acknowledgement waits for nothing.
-func (c *Connection) enterSessionWindow(w *Worker, a *pendingAck, size int, hasSubscribers bool) {
+// its acknowledgement waits for nothing. The publisher's connection may have closed.
+func (c *Client) enterSessionWindow(w *Worker, a *pendingAck, size int, hasSubscribers bool) {
 	isLimited := a != nil || hasSubscribers && w.turn.Now() < w.b.Overload.sessionsBehindAt.Load()+limitedMillis
-	if isLimited != c.client.hasFlag(usesSessionWindow) {
-		c.client.mu.Lock()
-		c.client.setFlag(usesSessionWindow, isLimited)
-		c.client.mu.Unlock()
+	if isLimited != c.hasFlag(usesSessionWindow) {
+		c.mu.Lock()
+		c.setFlag(usesSessionWindow, isLimited)
+		c.mu.Unlock()
 	}
 	switch {
 	case !isLimited || w.Outside():

@@ -2,6 +2,7 @@ package node
 
 import (
 	"context"
+	"fmt"
 	"log/slog"
 	"testing"
 	"time"
@@ -116,5 +117,17 @@ func leaveOutbox(t *testing.T, cfg *config.Config) {
 	}
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
+	}
+}
+
+// A QoS 2 message enters the outbox only when its queue has been created.
+func TestPublisherMayLeaveWhileItsQueueIsCreated(t *testing.T) {
+	n := start(t, t.TempDir(), func(*config.Config) {})
+	for i := range 20 {
+		id := fmt.Sprint("publisher-", i)
+		next := wire.Dial(t, wire.TCP, n.Addr("mqtt").String(), wire.V5, id)
+		join(t, n, id, true).Write(wire.Publish{Topic: fmt.Sprint("$queue/new-", i), QoS: 2, ID: 1}.Bytes(wire.V5))
+		next.Join(wire.Connect{ClientID: id, Props: []wire.Prop{wire.Num(wire.SessionExpiry, 300)}})
+		next.Publish(wire.Publish{Topic: fmt.Sprint("$queue/new-", i), QoS: 1, ID: 2})
 	}
 }
