@@ -40,6 +40,9 @@ type BackupInfo struct {
 	// Unconfirmed is the number of Raft logs that had no quorum during the backup. The backup may
 	// lack the latest writes to these logs.
 	Unconfirmed int `json:"unconfirmed,omitempty"`
+	// Emptied names the queues that a restore has left without messages, because a standby was
+	// copying them during its partial backup.
+	Emptied []string `json:"emptied,omitempty"`
 }
 
 // VerifyBackup reads and verifies an entire backup as [Restore] does, but writes nothing. If

@@ -213,7 +213,7 @@ func reportRestore(p *progressLine, statusText string) func(info *millrace.Backu
 		if err != nil {
 			return err
 		}
-		p.printLine("backup of node %s taken at %s, %d files, %s: %s", info.Node, info.Time.Format(time.RFC3339), info.Files, formatBytes(info.Bytes), statusText)
+		p.printLine("backup of node %s taken at %s, %d files, %s: %s", info.Node, info.Time.Format(time.RFC3339), info.Files, formatBytes(info.Bytes), statusText+describeEmptied(info.Emptied))
 		return nil
 	}
 }

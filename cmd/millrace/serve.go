@@ -94,7 +94,7 @@ func serve(ctx context.Context, load func() (*config.Config, error), errs io.Wri
 	defer close(ended)
 	signals = debounceSignals(signals, ended)
 	if conf.Cluster.Standby {
-		return runStandby(ctx, conf, logs.Logger(), signals)
+		return runStandby(ctx, conf, load, logs.Logger(), signals)
 	}
 	for {
 		err = runNode(ctx, conf, load, logs, signals)

@@ -10,6 +10,7 @@ import (
 	"net/url"
 	"os"
 	"slices"
+	"strings"
 	"syscall"
 	"time"
 
@@ -22,15 +23,18 @@ import (
 )
 
 // runStandby starts a standby and runs it until it stops.
-func runStandby(ctx context.Context, conf *config.Config, log *slog.Logger, signals <-chan os.Signal) error {
+func runStandby(ctx context.Context, conf *config.Config, load func() (*config.Config, error), log *slog.Logger, signals <-chan os.Signal) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
+	reloads := make(chan struct{}, 1)
 	go func() { // exits when runStandby returns
 		for ctx.Err() == nil {
 			select {
 			case sig := <-signals:
 				if sig != syscall.SIGHUP {
 					cancel(errInterrupted)
+				} else if len(reloads) == 0 {
+					reloads <- struct{}{}
 				}
 			case <-ctx.Done():
 			}
@@ -43,9 +47,21 @@ func runStandby(ctx context.Context, conf *config.Config, log *slog.Logger, sign
 		return err
 	}
 	log.Info("ready", "version", versionText(), "node", conf.Node.Name, "role", "standby", "admin", s.AdminAddr(), "data", conf.Node.DataDir)
-	select {
-	case <-ctx.Done():
-	case <-s.Failed():
+	for ctx.Err() == nil {
+		select {
+		case <-ctx.Done():
+		case <-s.Failed():
+			cancel(nil)
+		case <-reloads:
+			if conf, err = load(); err == nil {
+				err = s.Reload(conf)
+			}
+			if err != nil {
+				log.Error("failed to reload the configuration", "error", err)
+			} else {
+				log.Info("reloaded the admin tokens and certificate; other settings of a standby need a restart")
+			}
+		}
 	}
 	if err = s.Stop(); storage.IsDamage(err) {
 		err = fmt.Errorf("%w; empty the data directory, remove the standby from the cluster, and start it again", err)
@@ -75,16 +91,16 @@ new cluster, but would go on serving clients and running connectors.`,
 				return err
 			}
 			dir, out := conf.Node.DataDir, c.OutOrStdout()
-			point, err := storage.Promote(storage.SystemDisk(), dir, incomplete)
+			promoted, err := storage.Promote(storage.SystemDisk(), dir, incomplete)
 			if errors.Is(err, storage.ErrIncomplete) {
 				return fmt.Errorf("%s: %w; let it catch up, restore a backup, or pass --incomplete to accept the loss", dir, err)
 			} else if err != nil {
 				return dataDirError(dir, err)
 			}
-			if incomplete {
-				fmt.Fprintf(out, "promoted %s; messages that it had not finished copying are lost\n", dir)
+			if point := promoted.RecoveryPoint; point.IsZero() {
+				fmt.Fprintf(out, "promoted %s; it had not finished its first copy, so any data can be missing\n", dir)
 			} else {
-				fmt.Fprintf(out, "promoted %s; it has everything that was acknowledged before %s (%v ago)\n", dir, point.Format(time.RFC3339), time.Since(point).Round(time.Second))
+				fmt.Fprintf(out, "promoted %s; it has everything that was acknowledged before %s (%v ago)%s\n", dir, point.Format(time.RFC3339), time.Since(point).Round(time.Second), describeEmptied(promoted.Emptied))
 			}
 			fmt.Fprintln(out, "remove cluster.standby and cluster.join from its configuration, and start it; further nodes then join it with empty data directories")
 			return nil
@@ -93,6 +109,14 @@ new cluster, but would go on serving clients and running connectors.`,
 	s.addLocationFlags(c.Flags())
 	c.Flags().BoolVar(&incomplete, "incomplete", false, "promote a standby that was in the middle of a full copy, and accept the loss")
 	return c
+}
+
+// describeEmptied returns a clause about the queues that a standby had not finished copying, or "".
+func describeEmptied(queues []string) string {
+	if len(queues) == 0 {
+		return ""
+	}
+	return ", but these queues have lost messages, because the standby was copying them again: " + printable(strings.Join(queues, ", "))
 }
 
 // printStandbys prints a line for each standby.

@@ -26,7 +26,8 @@ import (
 // RunningStandby is a node that copies a cluster's data and serves no clients. Its methods are safe
 // for concurrent use.
 type RunningStandby struct {
-	config   *config.Config
+	name     string
+	isOnOS   bool // see checkOwn
 	log      *slog.Logger
 	starting *startProgress
 	store    atomic.Pointer[storage.StandbyStorage] // nil until it is open
@@ -34,21 +35,20 @@ type RunningStandby struct {
 	admin    *admin.Server // nil if the admin listener is disabled
 	stop     context.CancelFunc
 	watchers sync.WaitGroup
+
+	mu  sync.Mutex
+	own *config.Config // guarded by mu
 }
 
 // StartStandby starts the standby that cfg describes. It returns without waiting for the cluster.
 // ctx limits only the startup.
 func StartStandby(ctx context.Context, cfg *config.Config, log *slog.Logger, opts ...Option) (*RunningStandby, error) {
 	o := collectOptions(opts)
-	own, err := checkOwn(cfg, o.disk.IsOnOS())
+	cfg, err := checkStandbyConfig(cfg, o.disk.IsOnOS())
 	if err != nil {
 		return nil, err
 	}
-	if cfg = own.Config; own.Problem() != nil {
-		cfg = cfg.NodeSettings()
-	}
-	cfg.RegisterSecrets()
-	s := &RunningStandby{config: cfg, log: log, starting: newStartProgress(ctx, log)}
+	s := &RunningStandby{name: cfg.Node.Name, isOnOS: o.disk.IsOnOS(), own: cfg, log: log, starting: newStartProgress(ctx, log)}
 	go s.starting.logProgress() // exits when StartStandby returns
 	defer s.starting.end()
 	ao := adminOptions(cfg, s.describe, log)
@@ -76,17 +76,49 @@ func StartStandby(ctx context.Context, cfg *config.Config, log *slog.Logger, opt
 	return s, nil
 }
 
-// followSettings adopts the cluster's admin tokens until ctx is done. It warns of settings that
-// would keep this node from starting after its promotion.
+// checkStandbyConfig returns the part of a standby's own configuration that is usable.
+func checkStandbyConfig(cfg *config.Config, isOnOS bool) (*config.Config, error) {
+	own, err := checkOwn(cfg, isOnOS)
+	if err != nil {
+		return nil, err
+	}
+	if cfg = own.Config; own.Problem() != nil {
+		cfg = cfg.NodeSettings()
+	}
+	cfg.RegisterSecrets()
+	return cfg, nil
+}
+
+// Reload applies the admin tokens of cfg, and reloads the certificate of the admin listener. Other
+// settings need a restart.
+func (s *RunningStandby) Reload(cfg *config.Config) error {
+	cfg, err := checkStandbyConfig(cfg, s.isOnOS)
+	if err != nil || s.admin == nil {
+		return err
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if cfg.Admin.Token == "" && s.own.Admin.Token != "" {
+		return errors.New("the configuration has no admin.token; restart the standby to remove it")
+	}
+	s.own = cfg
+	s.admin.SetTokens(string(cfg.Admin.Token), string(cfg.Admin.OperatorToken), string(cfg.Admin.ViewerToken))
+	_, err = s.admin.ReloadCertificate()
+	return err
+}
+
+// followSettings warns of cluster settings that would keep this node from starting after its
+// promotion, until ctx is done.
 func (s *RunningStandby) followSettings(ctx context.Context) {
 	copied := s.store.Load().Catalog
 	for changed, version := copied.Changed(), uint64(0); ; {
 		if current := copied.Table().Configuration.Current(); current.Number != version {
 			version = current.Number
-			if cfg, err := s.config.With(current.Settings); err != nil {
+			s.mu.Lock()
+			_, err := s.own.With(current.Settings)
+			s.mu.Unlock()
+			if err != nil {
 				s.log.Warn("this standby could not use the cluster settings after its promotion", "version", version, "error", err)
-			} else if cfg.RegisterSecrets(); s.admin != nil {
-				s.admin.SetTokens(string(cfg.Admin.Token), string(cfg.Admin.OperatorToken), string(cfg.Admin.ViewerToken))
 			}
 		}
 		select {
@@ -124,7 +156,7 @@ func (s *RunningStandby) describe() error {
 
 // Backup is like Node.Backup. With partial, it also writes a backup if the standby lags.
 func (s *RunningStandby) Backup(ctx context.Context, w io.Writer, partial bool) error {
-	o := storage.BackupOptions{Node: s.config.Node.Name, Version: Version, Partial: partial, Access: s.listAccessFiles, Redact: s.eraser.RedactBackup}
+	o := storage.BackupOptions{Node: s.name, Version: Version, Partial: partial, Access: s.listAccessFiles, Redact: s.eraser.RedactBackup}
 	return s.store.Load().Backup(ctx, w, o)
 }
 

@@ -4,11 +4,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/http"
+	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
 	"strings"
 	"sync"
+	"syscall"
 	"testing"
 	"time"
 
@@ -145,6 +148,30 @@ func TestPromotedStandbyContinuesTheCluster(t *testing.T) {
 	}
 	c.list[0].Launch()
 	again.mustRun(t, 0, true, "cluster rebalance --expect-nodes 3")
+}
+
+func TestStandbyReloadsItsAdminToken(t *testing.T) {
+	c, a, file := start(t, 1), freeAddresses(t, 2), filepath.Join(t.TempDir(), "token")
+	standby := process.New(t, "", "cluster.standby=true", "cluster.address="+a[0], "cluster.join="+c.join, "node.name=west", "admin.address="+a[1], "admin.token=${file:"+file+"}")
+	own := &nodes{t: t, admin: a[1:]}
+	for i, token := range []string{"the-first-token-of-the-standby", "the-second-token-of-the-standby"} {
+		if err := os.WriteFile(file, []byte(token), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		if i == 0 {
+			standby.Start()
+		} else if p, err := os.FindProcess(standby.PID()); err != nil || p.Signal(syscall.SIGHUP) != nil {
+			t.Fatal("cannot signal the standby")
+		}
+		eventually(t, func(context.Context) error {
+			if strings.Count(standby.Log(), "reloaded the admin tokens") != i {
+				return errors.New("the standby has not reloaded")
+			}
+			return nil
+		})
+		own.checkToken(within(t), 0, token, http.MethodGet, "/metrics", http.StatusOK)
+	}
+	own.checkToken(within(t), 0, "the-first-token-of-the-standby", http.MethodGet, "/metrics", http.StatusUnauthorized)
 }
 
 func TestBackupOfAStandby(t *testing.T) {

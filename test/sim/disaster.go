@@ -172,10 +172,14 @@ func (r *disasterRun) inject(step DisasterStep) {
 
 // promote makes the standby the only node of the World, and returns its recovery point.
 func (r *disasterRun) promote() (point time.Time, ok bool) {
-	point, err := storage.Promote(new(r.site.mountDisks()), "/data", false)
+	promoted, err := storage.Promote(new(r.site.mountDisks()), "/data", false)
+	point = promoted.RecoveryPoint
 	if errors.Is(err, storage.ErrIncomplete) && !r.Recovers && strings.Contains(err.Error(), "after an absence") {
 		r.logEvent("", "%v", err)
-		_, err = storage.Promote(new(r.site.mountDisks()), "/data", true)
+		promoted, err = storage.Promote(new(r.site.mountDisks()), "/data", true)
+		if err == nil && len(promoted.Emptied) == 0 {
+			err = errors.New("it does not name the queues that it has emptied")
+		}
 		point = time.Time{} // the node must start, but may lack anything
 	}
 	if err != nil {

@@ -360,7 +360,7 @@ func (a *alarms) checkSettings(s Settings) {
 	if s.ReloadError != "" {
 		a.add("config_unapplied", "warning", "", "the node's own configuration is not in effect, because the last reload has failed: %s", s.ReloadError)
 	} else if len(s.Unapplied) > 0 {
-		a.add("config_unapplied", "warning", "", "the node's own configuration has edits that are not in effect (%s); run \"millrace config apply FILE\", or revert them and reload", listKeys(s.Unapplied))
+		a.add("config_unapplied", "warning", "", "the node's own configuration has edits that are not in effect (%s); run \"millrace config apply FILE\", or revert them and reload; if the file is older than the cluster's settings, run \"millrace reload --ignore-edits\"", listKeys(s.Unapplied))
 	}
 	if len(s.RestartRequired) > 0 {
 		a.add("restart_required", "warning", "", "changed settings take effect when the node restarts: %s", listKeys(s.RestartRequired))

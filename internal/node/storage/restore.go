@@ -28,6 +28,9 @@ type BackupInfo struct {
 	Lacks int `json:"lacks,omitempty"`
 	// Unconfirmed is the number of logs that had no quorum, and may lack their latest writes.
 	Unconfirmed int `json:"unconfirmed,omitempty"`
+	// Emptied names the queues that a restore has left without messages, because a standby was
+	// copying them during its partial backup.
+	Emptied []string `json:"emptied,omitempty"`
 }
 
 func backupInfo(m *backup.Manifest) *BackupInfo {
@@ -65,6 +68,7 @@ func restore(fs vfs.FS, first io.Reader, dir string, isDrill bool, progress func
 	}
 	targets := make([]*restoreTarget, 1+len(others))
 	var m *backup.Manifest // manifest of the first backup
+	var emptied []string
 	for i, r := range append([]io.Reader{first}, others...) {
 		t := &restoreTarget{fs: fs, dir: dir, progress: progress}
 		targets[i] = t
@@ -81,7 +85,8 @@ func restore(fs vfs.FS, first io.Reader, dir string, isDrill bool, progress func
 			err = t.sync()
 		}
 		if err == nil && now.IsOfStandby {
-			err = finishMirror(&Disk{Log: fs}, t.dir, wal.ExpectedEnd{}, false, func() error { return nil })
+			// Only a partial backup can lack a queue, and its other data must stay reachable.
+			emptied, err = finishMirror(&Disk{Log: fs}, t.dir, wal.ExpectedEnd{}, len(others) == 0, func() error { return nil })
 		}
 		if i == 0 {
 			m = now
@@ -104,7 +109,9 @@ func restore(fs vfs.FS, first io.Reader, dir string, isDrill bool, progress func
 	if err != nil {
 		return nil, errors.Join(err, folder.AbortRestore(), folder.Close())
 	}
-	return backupInfo(m), folder.Close()
+	info := backupInfo(m)
+	info.Emptied = emptied
+	return info, folder.Close()
 }
 
 // mergeBackups merges the restored data of several cluster members into the first target's
