@@ -28,7 +28,7 @@ var foreignNames = strings.Fields(`
 	AddRoute BackOff BigInt COPY CallbackAPIVersion.VERSION2 MaxDeliver PublishViaQueue ScaledObject SubscribeToken.Result()
 	alpnProtocols bdSeq customHandleAcks drainTimeMs epoll_pwait manual_ack max_fragment_length mqtt_is_valid
 	on_connect on_disconnect on_message probeMaxFragmentLength publishAsync read_committed record_size_limit rxInfo
-	sessionExpiryInterval start_consuming() OTEL_EXPORTER_OTLP_HEADERS
+	admin.key start_consuming() OTEL_EXPORTER_OTLP_HEADERS
 	worker_connections ONLINE cluster.hocon ID.TIMESTAMP.BODY millrace_progress mqtt.example.com node.millrace
 `)
 

@@ -34,6 +34,8 @@ func changeSetting(v reflect.Value, tag reflect.StructTag) {
 		} else {
 			v.SetInt(n + 1)
 		}
+	case []string: // only mqtt.retained_expiry
+		v.Set(reflect.ValueOf([]string{"a/#=1h"}))
 	default:
 		for word := range strings.SplitSeq(tag.Get("one"), "|") {
 			if word != v.String() {

@@ -101,7 +101,7 @@ var settingExamples = map[string]string{
 	".headers": "X-A: b", ".header_files": "X-B: DIR/secret", "postgresql.url": "${file:DIR/database}", "_query": "SELECT ${username}",
 	"access.order": "users,http,postgresql,jwt,certificate", "authorization.order": "http,postgresql,rules", ".client_id_pattern": "a*", ".listeners": "mqtt",
 	".partition_key": "level:1", ".group_prefetch": "g=2", ".max_qos": "1", ".replication_factor": "3", ".min_isr": "1", ".format": "ndjson",
-	".sasl_mechanism": "plain", "connectors.*.url": "mqtts://127.0.0.1:2", ".in": "b/# -> c/#", ".live_only": "a/#",
+	".sasl_mechanism": "plain", "connectors.*.url": "mqtts://127.0.0.1:2", ".in": "b/# -> c/#", ".live_only": "a/#", ".retained_expiry": "a/#=1h",
 }
 
 // otherValue returns a value that differs from the default of a setting.

@@ -9,6 +9,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"time"
 
 	"github.com/santhosh-tekuri/jsonschema/v6"
 
@@ -107,7 +108,7 @@ func (r *adminRig) checkReadOperations() {
 	r.await("history/messages?filter=open/described", "text/plain")
 	values := map[string]string{
 		"queue": "described", "client": "described", "tenant": "described", "connector": "hook", "trace": fmt.Sprint(trace.ID),
-		"filter": "open/described", "topic": "open/described", "user": "member", "name": "$share/described/open/described",
+		"filter": "open/described", "topic": "open/described", "user": "member", "by": "clients", "published": adminapi.Date(time.Now()), "name": "$share/described/open/described",
 	}
 	further := map[string]string{"access/test": "publish=a", "explain": "client=described", "busiest": "duration=100ms"}
 	for path, methods := range r.description.Paths {
@@ -131,5 +132,5 @@ func (r *adminRig) checkReadOperations() {
 	r.change("POST connectors/hook/try", "")
 	r.change("POST connectors/hook/try-draft", `{"set": {"connectors.hook.paused": "true"}}`)
 	r.change("POST connectors/hook/preview", "{}")
-	device.Leave()
+	device.Close()
 }

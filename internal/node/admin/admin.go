@@ -238,6 +238,8 @@ func (s *Server) trackConnState(c net.Conn, now http.ConnState) {
 	switch now {
 	case http.StateNew:
 		s.conns.add(c)
+	case http.StateIdle:
+		s.conns.markIdle(c)
 	case http.StateClosed, http.StateHijacked:
 		s.conns.remove(c)
 	}

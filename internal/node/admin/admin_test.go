@@ -135,7 +135,7 @@ func TestUnauthenticatedConnectionsDoNotBlockOthers(t *testing.T) {
 		t.Fatal(code)
 	}
 	var all []net.Conn
-	for i := range 3 * maxUnauthenticatedConns {
+	for i := range 6 * maxUnauthenticatedConns {
 		c, err := net.Dial("tcp", strings.TrimPrefix(base, "http://"))
 		if err != nil {
 			t.Fatal(err)
@@ -149,7 +149,7 @@ func TestUnauthenticatedConnectionsDoNotBlockOthers(t *testing.T) {
 	}
 	// The server must close the oldest connections. Check with a margin, because they may be
 	// accepted out of order.
-	for _, c := range all[:len(all)-2*maxUnauthenticatedConns] {
+	for _, c := range all[:len(all)-4*maxUnauthenticatedConns] {
 		_ = c.SetReadDeadline(time.Now().Add(time.Minute))
 		if _, err := io.Copy(io.Discard, c); err != nil && !errors.Is(err, syscall.ECONNRESET) {
 			t.Fatal(err)

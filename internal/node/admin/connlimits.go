@@ -100,6 +100,17 @@ func (l *connLimits) add(c net.Conn) {
 	}
 }
 
+// markIdle records that a connection has completed a request. If that had no valid token, the
+// connection is like one from an unknown address.
+func (l *connLimits) markIdle(c net.Conn) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if known, isExtra := l.extra[c]; isExtra && !known.isHeld {
+		delete(l.extra, c)
+		l.base.Add(c)
+	}
+}
+
 // markAuthenticated records that a connection has carried a request of who. It returns false if the
 // connection may still be closed to make room for a new one.
 func (l *connLimits) markAuthenticated(c net.Conn, who *caller) (isProtected bool) {

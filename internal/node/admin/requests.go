@@ -21,7 +21,7 @@ const (
 	maxRequestTimeout     = 5 * time.Minute
 )
 
-var awaitedOutcomes = map[string]gateway.Outcome{"stored": gateway.Stored, "acknowledged": gateway.Acknowledged, "reply": gateway.Replied}
+var awaitedOutcomes = map[string]gateway.MessageOutcome{"stored": gateway.Stored, "acknowledged": gateway.Acknowledged, "reply": gateway.Replied}
 
 func (a *api) sendRequest(ctx context.Context, in *struct{ Body adminapi.Request }) (out adminapi.RequestResult, err error) {
 	who := callerFromContext(ctx)
@@ -54,8 +54,8 @@ func (a *api) sendRequest(ctx context.Context, in *struct{ Body adminapi.Request
 }
 
 // admitRequest is like admitMessage for a request.
-func (a *api) admitRequest(who *caller, in *adminapi.Request) (r *gateway.Request, timeout time.Duration, err error) {
-	r = &gateway.Request{Until: awaitedOutcomes[cmp.Or(in.Wait, "reply")], Client: in.Client, ReplyTopic: in.ReplyTopic}
+func (a *api) admitRequest(who *caller, in *adminapi.Request) (r *gateway.Command, timeout time.Duration, err error) {
+	r = &gateway.Command{Until: awaitedOutcomes[cmp.Or(in.Wait, "reply")], Client: in.Client, ReplyTopic: in.ReplyTopic}
 	timeout, err = config.ParseDuration(cmp.Or(in.Timeout, defaultRequestTimeout.String()))
 	props := *cmp.Or(in.Properties, new(adminapi.Properties))
 	switch {

@@ -11,25 +11,27 @@ import (
 	"github.com/millrace-mq/millrace/topic"
 )
 
-// Outcome is what is known about a message when its HTTP request ends.
-type Outcome string
+// MessageOutcome is what is known about a message when its HTTP request ends.
+type MessageOutcome string
 
 // The outcomes. Publish has only the first five.
 const (
-	Sent         Outcome = "sent"   // the message has QoS 0, so the broker confirms nothing
-	Stored       Outcome = "stored" // the broker has acknowledged the message
-	NoSubscriber Outcome = "no_subscriber"
-	Rejected     Outcome = "rejected" // the broker or the named client has refused the message
-	Unknown      Outcome = "unknown"  // the message may or may not be delivered
-	Queued       Outcome = "queued"   // the session of the offline client holds the message
-	Acknowledged Outcome = "acknowledged"
-	Replied      Outcome = "replied"
-	TimedOut     Outcome = "timed_out" // the message was stored, but nothing confirmed it in time
+	Sent         MessageOutcome = "sent"   // the message has QoS 0, so the broker confirms nothing
+	Stored       MessageOutcome = "stored" // the broker has acknowledged the message
+	NoSubscriber MessageOutcome = "no_subscriber"
+	// The broker or the named client has refused the message.
+	Rejected     MessageOutcome = "rejected"
+	Unknown      MessageOutcome = "unknown" // the message may or may not be delivered
+	Queued       MessageOutcome = "queued"  // the session of the offline client holds the message
+	Acknowledged MessageOutcome = "acknowledged"
+	Replied      MessageOutcome = "replied"
+	// The message was stored, but nothing confirmed it in time.
+	TimedOut MessageOutcome = "timed_out"
 )
 
 // Result describes the outcome of one message.
 type Result struct {
-	Outcome Outcome
+	Outcome MessageOutcome
 	Detail  string          // the cause of Rejected, Unknown or TimedOut
 	Code    mqtt.ReasonCode // of the broker's rejection, or 0
 

@@ -16,19 +16,19 @@ import (
 // replyPrefix begins the generated reply topics, within the tenant of the request's topic.
 const replyPrefix = "replies/"
 
-// Request is a message whose sender waits for its result.
-type Request struct {
+// Command is a message whose sender waits for its result.
+type Command struct {
 	Packet *mqtt.Publish // with QoS 1 or 2
 	// Until is Stored, Acknowledged or Replied. Acknowledged requires Client.
-	Until  Outcome
+	Until  MessageOutcome
 	Client string // the client whose delivery events count, or ""
 	// ReplyTopic is generated if it is empty. No other request may use it at the same time.
 	ReplyTopic string
 }
 
-// exchange is a Request in progress.
+// exchange is a Command in progress.
 type exchange struct {
-	*Request
+	*Command
 	id         string
 	eventTopic string
 	inbox      chan *mqtt.Publish
@@ -38,14 +38,14 @@ type exchange struct {
 
 // Request publishes a message, and waits until it has reached r.Until, until that can no longer be
 // expected, or until ctx is done. It changes the properties of r.Packet.
-func (g *Gateway) Request(ctx context.Context, who Caller, r *Request) (result Result) {
+func (g *Gateway) Request(ctx context.Context, who Caller, r *Command) (result Result) {
 	l, err := g.acquire(ctx, who)
 	if err != nil {
 		return rejection(err)
 	}
 	defer g.release(l)
 	const inboxSize = 8 // for repeated events, and for late replies to earlier requests
-	x := &exchange{Request: r, id: l.token + "/" + randomLevel(16), inbox: make(chan *mqtt.Publish, inboxSize)}
+	x := &exchange{Command: r, id: l.token + "/" + randomLevel(16), inbox: make(chan *mqtt.Publish, inboxSize)}
 	topics := x.prepare(l.token)
 	if err := l.check(r.Packet); err != nil {
 		return rejection(err)
