@@ -156,7 +156,7 @@ func TestTenantAPIKey(t *testing.T) {
 	if _, body := r.request("", "GET openapi.json"); json.Unmarshal([]byte(body), &document) != nil || len(document.Paths) == 0 {
 		t.Fatal(body)
 	}
-	safe := []string{"GET me", "GET tenants", "GET queues", "GET clients", "GET client-batches", "GET sessions", "POST messages"}
+	safe := []string{"GET me", "GET tenants", "GET queues", "GET clients", "GET client-batches", "GET sessions", "POST messages", "POST message-batches", "POST requests"}
 	for path, methods := range document.Paths {
 		for method, operation := range methods {
 			if line := strings.ToUpper(method) + " " + strings.TrimPrefix(path, "/api/v1/"); len(operation.Security) > 0 && !slices.Contains(safe, line) {
