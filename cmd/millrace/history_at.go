@@ -94,6 +94,9 @@ func (a *adminCommand) printRetained(filter string) error {
 	v := url.Values{"filter": {filter}, "limit": {"1000"}, "payloads": {"true"}}
 	err := eachPage(a.ctx, &a.adminFlags, "/api/v1/retained/messages", "after", v, func(page []adminapi.RetainedMessage) (bool, error) {
 		for _, m := range page {
+			if a.output != "json" && a.output != "csv" {
+				m.Time = "" // so that the output of two nodes can be compared, as after a restore
+			}
 			size += len(m.Topic) + len(payloadText(m.Payload, m.PayloadBase64))
 			buffered = append(buffered, adminapi.PastMessage{
 				Time: m.Time, Topic: m.Topic, QoS: m.QoS, Retain: true, Expires: m.Expires,
