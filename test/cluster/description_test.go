@@ -110,7 +110,7 @@ func (r *adminRig) checkReadOperations() {
 		"queue": "described", "client": "described", "tenant": "described", "connector": "hook", "trace": fmt.Sprint(trace.ID),
 		"filter": "open/described", "topic": "open/described", "user": "member", "by": "clients", "published": adminapi.Date(time.Now()), "name": "$share/described/open/described",
 	}
-	further := map[string]string{"access/test": "publish=a", "explain": "client=described", "busiest": "duration=100ms"}
+	further := map[string]string{"access/test": "publish=a", "explain": "client=described", "busiest": "seconds=1"}
 	for path, methods := range r.description.Paths {
 		operation, isRead := methods["get"]
 		path = strings.TrimPrefix(path, "/api/v1/")
