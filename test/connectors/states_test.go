@@ -108,6 +108,30 @@ done
 	}
 }
 
+// The endpoint answers a wrong key like a bad message.
+func TestWebhookRereadsItsSecretsAfterARejection(t *testing.T) {
+	t.Parallel()
+	file := filepath.Join(t.TempDir(), "key")
+	hook := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if key, _ := os.ReadFile(file); r.Header.Get("X-Key") != string(key) {
+			w.WriteHeader(http.StatusBadRequest)
+		}
+	}))
+	defer hook.Close()
+	rotate := func(key string) {
+		if err := os.WriteFile(file, []byte(key), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	rotate("the-first-key")
+	s := startSite(t, "url="+hook.URL, "out=a/#", "header_files=X-Key: "+file)
+	s.publish("a/1", "before")
+	s.drain(0)
+	rotate("the-second-key")
+	s.publish("a/1", "after")
+	s.drain(0)
+}
+
 // A queue listed in the out setting is forwarded to the queue with the same name on another
 // Millrace broker, without affecting local consumers. Its messages wait while the connector is
 // paused.

@@ -17,6 +17,7 @@ import (
 	"net/http"
 	"net/http/httptrace"
 	"net/url"
+	"reflect"
 	"slices"
 	"strconv"
 	"strings"
@@ -39,8 +40,13 @@ type webhookClient struct {
 	c      *connector
 	client http.Client
 	meter  progress.Meter
+	credentials
+}
+
+// credentials holds the settings that come from secret files.
+type credentials struct {
 	key    []byte      // signing key; nil if requests are not signed
-	header http.Header // configured headers, including credentials
+	header http.Header // all configured headers
 }
 
 // newWebhookClient reads the connector's secrets and returns a client that uses them.
@@ -49,7 +55,7 @@ func (c *connector) newWebhookClient() (*webhookClient, error) {
 	if err != nil {
 		return nil, err
 	}
-	h := &webhookClient{c: c, header: http.Header{"User-Agent": {"millrace"}}}
+	h := &webhookClient{c: c}
 	h.client = http.Client{
 		Transport: &http.Transport{
 			TLSClientConfig: t, Proxy: http.ProxyFromEnvironment, ForceAttemptHTTP2: true, DialContext: h.meter.Dial,
@@ -59,40 +65,49 @@ func (c *connector) newWebhookClient() (*webhookClient, error) {
 		// mistaken for a delivery.
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 	}
-	if c.Settings.SecretFile != "" {
-		text, err := textfile.ReadSecret(c.Settings.SecretFile)
-		if err != nil {
-			return nil, err
-		}
-		if h.key, err = base64.StdEncoding.DecodeString(strings.TrimPrefix(text, "whsec_")); err != nil {
-			return nil, fmt.Errorf("%s: invalid webhook secret: expected whsec_ followed by base64", c.Settings.SecretFile)
-		}
-	}
-	return h, h.loadHeaders()
+	h.credentials, err = c.readCredentials()
+	return h, err
 }
 
-// loadHeaders adds the headers from the settings and from the files that they name.
-func (h *webhookClient) loadHeaders() error {
-	o := &h.c.Settings
-	if o.Username != "" {
-		password, err := h.c.ReadPassword()
+// readCredentials reads the settings, and the files that they name.
+func (c *connector) readCredentials() (all credentials, err error) {
+	o := &c.Settings
+	all.header = http.Header{"User-Agent": {"millrace"}}
+	if o.SecretFile != "" {
+		text, err := textfile.ReadSecret(o.SecretFile)
 		if err != nil {
-			return err
+			return all, err
 		}
-		h.header.Set("Authorization", "Basic "+base64.StdEncoding.EncodeToString([]byte(o.Username+":"+password)))
+		if all.key, err = base64.StdEncoding.DecodeString(strings.TrimPrefix(text, "whsec_")); err != nil {
+			return all, fmt.Errorf("%s: invalid webhook secret: expected whsec_ followed by base64", o.SecretFile)
+		}
+	}
+	if o.Username != "" {
+		password, err := c.ReadPassword()
+		if err != nil {
+			return all, err
+		}
+		all.header.Set("Authorization", "Basic "+base64.StdEncoding.EncodeToString([]byte(o.Username+":"+password)))
 	}
 	for _, item := range o.Headers {
-		h.header.Set(config.SplitPair(item))
+		all.header.Set(config.SplitPair(item))
 	}
 	for _, item := range o.HeaderFiles {
 		name, file := config.SplitPair(item)
 		value, err := textfile.ReadSecret(file)
 		if err != nil {
-			return err
+			return all, err
 		}
-		h.header.Set(name, value)
+		all.header.Set(name, value)
 	}
-	return nil
+	return all, nil
+}
+
+// hasOutdatedCredentials reports whether a secret file has changed since the client was created.
+// Many endpoints answer a wrong signature like a bad message, with status 400.
+func (h *webhookClient) hasOutdatedCredentials() bool {
+	current, err := h.c.readCredentials()
+	return err == nil && !reflect.DeepEqual(current, h.credentials)
 }
 
 // disconnect closes all connections, including those with a request in progress.

@@ -220,7 +220,7 @@ func (h *webhookClient) classify(err error, list []*driver.Outgoing) error {
 	switch {
 	case !responded && list != nil && (errors.Is(err, driver.ErrNoResponse) || driver.IsClosedByPeer(err) || mayBeTooLarge(err, list)):
 		return &driver.RequestError{Err: err, Messages: list, IsTransient: true}
-	case !responded:
+	case !responded || response.blamesContent() && h.hasOutdatedCredentials():
 		return &driver.OutageError{Err: err}
 	case response.isOutage() || response.status > http.StatusInternalServerError && list == nil:
 		return &driver.OutageError{Err: err, Pause: response.retryDelay()}
