@@ -500,18 +500,23 @@ type connectionFailure struct {
 	messages               []*outgoingMessage // those that may be the cause
 	openedAt, lastActivity time.Time
 	mayBeSlow              bool // the size of the batch can explain a timeout
+	mayHang                bool // see driver.Kind.HangsOnMessages
 }
 
-// recordFailedConnection judges a connection that has ended. A timeout is never attributed to a
-// message, because a broker under memory pressure stops responding to all messages.
+// recordFailedConnection judges a connection that has ended. A timeout is usually not attributed to
+// a message, because a broker under memory pressure stops responding to all messages.
 func (d *diagnosis) recordFailedConnection(b bufferView, f connectionFailure, now time.Time) (v verdict) {
 	why, failed := f.why, f.messages
 	_, isOutage := errors.AsType[*driver.OutageError](why)
+	isTimeout := errors.Is(why, driver.ErrNoResponse)
+	if isTimeout && f.mayHang && len(failed) > 0 {
+		failed, isTimeout = failed[:1], false
+	}
 	switch {
 	case len(failed) == 0 || errors.Is(why, driver.ErrNotLeader) || errors.Is(why, context.Canceled):
 	case isOutage:
 		d.limit, d.ceiling = 0, 0
-	case errors.Is(why, driver.ErrNoResponse):
+	case isTimeout:
 		if f.mayBeSlow {
 			d.narrow(failed[0])
 			v.doublesTimeout = true

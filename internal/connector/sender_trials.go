@@ -173,7 +173,7 @@ func (ps *partitionSender) handleFailedConnection(why error) error {
 	}
 	v := ps.diagnosis.recordFailedConnection(ps.view(), connectionFailure{
 		why: why, messages: failed, openedAt: ps.openedAt, lastActivity: ps.lastActivity,
-		mayBeSlow: ps.bytes > progress.WriteSize || ps.c.Kind.HasSlowBatches,
+		mayBeSlow: ps.bytes > progress.WriteSize || ps.c.Kind.HasSlowBatches, mayHang: ps.c.Kind.HangsOnMessages,
 	}, time.Now())
 	if v.doublesTimeout {
 		ps.doublings = min(ps.doublings+1, driver.MaxTimeoutDoublings)

@@ -108,6 +108,19 @@ done
 	}
 }
 
+func TestProgramThatHangsOnOneMessage(t *testing.T) {
+	t.Parallel()
+	script := filepath.Join(t.TempDir(), "store")
+	text := "#!/bin/sh\nwhile read -r line; do case \"$line\" in *poison*) sleep 600 ;; *) echo ok ;; esac; done\n"
+	if err := os.WriteFile(script, []byte(text), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	s := startSite(t, "url=exec://"+script, "out=a/#", "timeout=1s")
+	s.publish("a/1", "poison")
+	s.publish("a/2", "good")
+	s.drain(1)
+}
+
 // The endpoint answers a wrong key like a bad message.
 func TestWebhookRereadsItsSecretsAfterARejection(t *testing.T) {
 	t.Parallel()

@@ -46,6 +46,7 @@ type Kind struct {
 	MarksRoutes      bool // messages carry their Instance.RouteID, which reveals a loop
 	TriesEachAddress bool // a test covers each address separately
 	HasSlowBatches   bool // even a batch of few bytes can be too large for the timeout
+	HangsOnMessages  bool // the oldest unanswered message can be the cause of a timeout
 }
 
 // kinds maps config.Connector.Kind to the kind. It is constant after initialization.

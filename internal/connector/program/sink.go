@@ -22,8 +22,9 @@ import (
 
 func init() {
 	driver.Register(config.KindProgram, driver.Kind{
-		New:         func(c *driver.Instance) driver.Driver { return &connector{c} },
-		ShowAddress: driver.ShowWholeAddress,
+		New:             func(c *driver.Instance) driver.Driver { return &connector{c} },
+		ShowAddress:     driver.ShowWholeAddress,
+		HangsOnMessages: true,
 	})
 }
 
@@ -110,7 +111,10 @@ func (p *programSink) Send(ctx context.Context, list []*driver.Outgoing) error {
 			if _, err := p.in.Write(piece); err != nil {
 				return p.explainWriteError(ctx, err)
 			}
-			p.written.Add(int64(len(piece)))
+			// The pipe takes small writes even if the program hangs.
+			if len(buf) >= progress.WriteSize {
+				p.written.Add(int64(len(piece)))
+			}
 		}
 		buf = buf[:0]
 	}
