@@ -58,12 +58,13 @@ type failedRequest struct {
 
 // suspicion is the evidence against one message.
 type suspicion struct {
-	failures int       // failures while the message was sent alone
-	parked   bool      // later messages are tried first
-	accepted uint64    // endpointRecord.acceptedTotal at the last failure
-	suspect  bool      // a control has succeeded since the message was parked
-	strikes  int       // failures as a suspect
-	retryAt  time.Time // when to retry a suspect
+	failures    int       // failures while the message was sent alone
+	parked      bool      // later messages are tried first
+	accepted    uint64    // endpointRecord.acceptedTotal at the last failure
+	suspect     bool      // a control has succeeded since the message was parked
+	strikes     int       // failures as a suspect
+	retryAt     time.Time // when to retry a suspect
+	awaitsRoute bool      // it is parked by parkForRoute
 }
 
 // phase is the stage of a diagnosis.
@@ -298,6 +299,8 @@ func (d *diagnosis) nextTrial(b bufferView, in trialConditions) trial {
 	case first != nil:
 		d.retryFirst = nil
 		return sendTrial(first)
+	case d.phase == phaseSuspects && c.follower != nil && d.overtakes.awaitsRoute:
+		return sendTrial(c.follower)
 	case d.phase == phaseSuspects && c.due != nil:
 		return sendTrial(c.due)
 	case d.phase == phaseSuspects && len(c.free) > 0:
@@ -472,6 +475,9 @@ func (d *diagnosis) recordFailedRequest(b bufferView, failure failedRequest, now
 		v.deadLetter = failure.RequestError
 		d.failures = 0
 		d.ceiling = 0
+	case n == 1 && failure.IsOfRoute && d.endpointWorks() && m != b.scouted:
+		v.failsRoute = true
+		d.parkForRoute(m, failure.RequestError, now)
 	case n == 1 && (m.failures > 0 || d.isIsolating()):
 		// An endpoint that fails requests at random must not make messages overtake each other.
 		d.proven = !failure.IsTransient && m.failures >= requestStrikes
@@ -543,6 +549,21 @@ func (d *diagnosis) recordFailedConnection(b bufferView, f connectionFailure, no
 		}
 	}
 	return v
+}
+
+// parkForRoute parks a message whose route has failed at a working endpoint. That is no evidence
+// against the endpoint or against m, so the other messages keep their pace, and m gets no strike.
+func (d *diagnosis) parkForRoute(m *outgoingMessage, why error, now time.Time) {
+	const maxDoublings = 9 // about 25 seconds
+	m.retryAt = now.Add(driver.MinBackoff << min(m.failures, maxDoublings))
+	m.failures++
+	m.parked, m.suspect, m.awaitsRoute, m.strikes, m.accepted = true, true, true, 0, d.endpoint.acceptedTotal
+	// A later message with the same key may be the only one that can show that the route works.
+	if d.overtakes != nil && d.overtakes.Key == m.Key || m.failures >= requestStrikes {
+		d.overtakes = m
+	}
+	d.beginIsolation()
+	d.failures, d.ceiling, d.lastError = 0, 0, why
 }
 
 // narrow starts over with one message after a batch that begins with first has failed.

@@ -33,8 +33,9 @@ func (ps *partitionSender) handleResults(list []sendResult, onSettled func()) {
 			}
 		}
 	}
-	isByKey := ps.from.c.keyShare > 0
-	if isByKey {
+	// A message of a failing route can stay for days, and must not keep the buffer from advancing.
+	skipsStuck := ps.from.c.keyShare > 0 || ps.failingRoute != nil
+	if skipsStuck {
 		ps.closeGaps()
 	}
 	// Advance past all finished messages, including any acknowledged out of order on an earlier
@@ -43,9 +44,9 @@ func (ps *partitionSender) handleResults(list []sendResult, onSettled func()) {
 		ps.releaseFirst()
 	}
 	ps.sent = max(ps.sent, ps.first)
-	// Delivery normally resumes when the buffer is half empty. With key shares it resumes at once,
+	// Delivery normally resumes when the buffer is half empty. With skipsStuck it resumes at once,
 	// because stuck keys can keep the buffer more than half full.
-	room := ps.fullAt > 0 && (isByKey || ps.next-ps.first <= ps.capacity()/2 && ps.bytes <= ps.fullAt/2)
+	room := ps.fullAt > 0 && (skipsStuck || ps.next-ps.first <= ps.capacity()/2 && ps.bytes <= ps.fullAt/2)
 	if room {
 		ps.fullAt = 0
 	}
