@@ -183,6 +183,9 @@ func (t *accessTestOptions) askNode(ctx context.Context, hasAddress bool) (d acc
 	if err := t.node.call(ctx, http.MethodGet, "/api/v1/access/test?"+query.Encode(), nil, &v); err != nil {
 		return d, fmt.Errorf("%w; to test without a running node, pass --config or --rules", err)
 	}
+	if v.Login == "no" {
+		v.Why += "; the client cannot log in: " + v.LoginWhy
+	}
 	return access.Decision{Allowed: v.Allowed, Part: v.Partial, Rule: v.Rule, Why: v.Why}, nil
 }
 

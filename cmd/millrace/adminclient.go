@@ -256,3 +256,15 @@ func eachPage[T any](ctx context.Context, o *adminFlags, path, cursor string, pa
 		v.Set(cursor, page.Next)
 	}
 }
+
+// callConfirmed sends a request whose path has no query. If the node wants a confirmation, it asks
+// for one, unless yes is true, and repeats the request.
+func (a *adminCommand) callConfirmed(c *cobra.Command, yes bool, method, path string, body, result any) error {
+	err := a.call(a.ctx, method, path, body, result)
+	if failure, ok := errors.AsType[*apiError](err); ok && failure.Code == "unconfirmed" {
+		if err = confirm(c, yes, "%s", strings.TrimSuffix(failure.Message, adminapi.ConfirmHint)); err == nil {
+			err = a.call(a.ctx, method, path+"?confirm=true", body, result)
+		}
+	}
+	return err
+}

@@ -249,7 +249,7 @@ func clientBanCommand() *cobra.Command {
 	var target banTarget
 	var duration time.Duration
 	var reason string
-	var purge, force bool
+	var purge, force, yes bool
 	var c *cobra.Command
 	c = q.bindWithTenant(&cobra.Command{
 		Use: "ban [CLIENT]", Short: "Ban a client ID, user or address range, and disconnect its clients", Args: argRange(0, 1),
@@ -265,7 +265,7 @@ and in the history always stay.`,
 		kind, value, err := target.resolve(q.tenant, args)
 		var b adminapi.Ban
 		if err == nil {
-			err = q.call(q.ctx, http.MethodPut, adminapi.PathOf(bansPath, kind, value), adminapi.NewBan{Duration: formatLifetime(c, duration), Reason: reason, Purge: purge, Force: force}, &b)
+			err = q.callConfirmed(c, yes, http.MethodPut, adminapi.PathOf(bansPath, kind, value), adminapi.NewBan{Duration: formatLifetime(c, duration), Reason: reason, Purge: purge, Force: force}, &b)
 		}
 		if err != nil {
 			return err
@@ -274,6 +274,7 @@ and in the history always stay.`,
 	}, globalClient)
 	target.addFlags(c)
 	durationVar(c.Flags(), &duration, "for", "", 0, "end the ban after this duration (default: never)")
+	c.Flags().BoolVarP(&yes, "yes", "y", false, "do not ask before a permanent ban is replaced with one that expires")
 	c.Flags().StringVar(&reason, "reason", "", "a `note` for other operators")
 	c.Flags().BoolVar(&force, "force", false, "ban the client ID outside the tenants, even if only tenants have such a client")
 	c.Flags().BoolVar(&purge, "purge", false, "also delete the clients' retained and undelivered messages")

@@ -140,6 +140,9 @@ func describeChange(c *config.Change) string {
 			break
 		}
 		line = fmt.Sprintf("~ %s: %s -> %s", c.Key, cmp.Or(c.Old, "(unset)"), cmp.Or(c.New, "(unset)"))
+		if c.Old == c.New && strings.Contains(c.New, "<hidden>") {
+			line = "~ " + c.Key + ": the hidden part of " + c.New
+		}
 	}
 	if c.Restart {
 		line += " (needs a restart)"

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"net/http"
 	"net/url"
+	"slices"
 
 	"github.com/spf13/cobra"
 
@@ -25,7 +26,7 @@ For the consumer groups of a durable queue, see "millrace queue".`,
 		Args:    argRange(0, 0),
 		RunE:    func(c *cobra.Command, _ []string) error { return c.Help() },
 	}
-	c.AddCommand(groupListCommand(), groupPurgeCommand(), groupDeleteCommand(), groupRedriveCommand())
+	c.AddCommand(groupListCommand(), groupPeekCommand(), groupPurgeCommand(), groupDeleteCommand(), groupRedriveCommand())
 	return c
 }
 
@@ -46,6 +47,30 @@ func groupListCommand() *cobra.Command {
 				formatBytes(int64(g.Bytes)), fmt.Sprint(g.Dropped), formatLocalDate(g.Oldest, "-"), formatLocalDate(g.Expires, "-"),
 			}
 		})
+	})
+}
+
+func groupPeekCommand() *cobra.Command {
+	var q adminCommand
+	var count uint
+	c := &cobra.Command{
+		Use: "peek GROUP", Short: "Browse a group's backlog or dead letters without consuming them", Args: argRange(1, 1),
+		Example: "  millrace group peek '$share/workers/jobs'\n  millrace group peek '$share/workers$dlq/jobs' -n 100 -o json",
+	}
+	c.Flags().UintVarP(&count, "count", "n", 10, "maximum number of messages to show (0 means all)")
+	return q.bind(c, func(args []string) error {
+		partitions := 1 // the node reports an unknown group below
+		err := eachPage(q.ctx, &q.adminFlags, sharedGroupsPath, "after", url.Values{"search": args}, func(list []adminapi.SharedGroup) (bool, error) {
+			i := slices.IndexFunc(list, func(g adminapi.SharedGroup) bool { return g.Name == args[0] })
+			if i >= 0 {
+				partitions = list[i].Partitions
+			}
+			return i < 0, nil
+		})
+		if err != nil {
+			return err
+		}
+		return q.peekPartitions(sharedGroupsPath+"/messages", url.Values{"name": args}, 0, partitions-1, int(count))
 	})
 }
 
@@ -98,8 +123,8 @@ func groupRedriveCommand() *cobra.Command {
 		Long: `Move up to 10,000 dead letters of a group back to its backlog, oldest first. A message becomes a
 dead letter if workers keep losing their connections while they process it.
 
-The dead letters of $share/GROUP/FILTER are the backlog of $share/GROUP$dlq/FILTER. To read and
-remove them, subscribe to that filter with QoS 1.`,
+The dead letters of $share/GROUP/FILTER are the backlog of $share/GROUP$dlq/FILTER. To read
+them, pass that name to "millrace group peek".`,
 		Example: "  millrace group redrive '$share/workers/jobs'",
 	}
 	return q.bind(c, func(args []string) error {

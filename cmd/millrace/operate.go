@@ -188,7 +188,7 @@ func statusCommand() *cobra.Command {
 func (a *adminCommand) printStatus(o *adminapi.Overview) error {
 	if len(o.Nodes) == 0 {
 		o.Nodes = []adminapi.NodeSummary{{
-			Name: o.Node, Version: o.Version, Ready: o.Ready, Clients: o.Clients, MessagesIn: o.Rates["messages_in"], MessagesOut: o.Rates["messages_out"], Memory: o.Memory, Disk: o.Disk,
+			Name: o.Node, Version: o.Version, Ready: o.Ready, Clients: o.Clients, Connections: o.Connections, MessagesIn: o.Rates["messages_in"], MessagesOut: o.Rates["messages_out"], Memory: o.Memory, Disk: o.Disk,
 		}}
 	}
 	var rows [][]string
@@ -198,7 +198,7 @@ func (a *adminCommand) printStatus(o *adminapi.Overview) error {
 			state = "not ready"
 		}
 		rows = append(rows, []string{
-			n.Name, state, cmp.Or(n.Zone, "-"), fmt.Sprint(n.Clients), fmt.Sprintf("%.0f", n.MessagesIn), fmt.Sprintf("%.0f", n.MessagesOut),
+			n.Name, state, cmp.Or(n.Zone, "-"), fmt.Sprint(n.Connections), fmt.Sprintf("%.0f", n.MessagesIn), fmt.Sprintf("%.0f", n.MessagesOut),
 			terminal.Size(float64(cmp.Or(n.Memory.Resident, n.Memory.Used))), terminal.Size(float64(n.Disk.Free)), n.Version,
 		})
 	}

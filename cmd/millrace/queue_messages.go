@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"net/http"
 	"net/url"
 	"os"
@@ -131,32 +132,37 @@ The table truncates long payloads. Use -o json for full payloads and all propert
 		if c.Flags().Changed("partition") {
 			first, last = partition, partition
 		}
-		t := newTextTable(q.out, "PARTITION", "OFFSET", "STORED", "LEVELS", "PAYLOAD", "USER PROPERTIES")
-		left := count
-		for n := first; n <= last && (count == 0 || left > 0); n++ {
-			fetched, err := q.peek(name, n, offset, max(left, 0), t)
-			if err != nil {
-				return q.queueError(name, err)
-			}
-			left -= fetched
-		}
-		if !t.wroteHeadings && !q.json() {
-			return q.printResult(nil, "no messages")
-		}
-		return nil
+		return q.queueError(name, q.peekPartitions(queuePath(name, "messages"), url.Values{"offset": {fmt.Sprint(offset)}}, first, last, count))
 	})
 }
 
-// peek prints the messages of a partition, starting at offset. The limit argument limits the number
-// of messages; 0 means no limit. It returns the number of messages that it fetched.
-func (a *adminCommand) peek(name string, partition int, offset uint64, limit int, t *textTable) (fetched int, err error) {
+// peekPartitions prints up to count messages from a range of partitions; 0 means no limit.
+func (a *adminCommand) peekPartitions(path string, query url.Values, first, last, count int) error {
+	t := newTextTable(a.out, "PARTITION", "OFFSET", "STORED", "LEVELS", "PAYLOAD", "USER PROPERTIES")
+	left := count
+	for n := first; n <= last && (count == 0 || left > 0); n++ {
+		fetched, err := a.peek(path, maps.Clone(query), n, max(left, 0), t)
+		if err != nil {
+			return err
+		}
+		left -= fetched
+	}
+	if !t.wroteHeadings && !a.json() {
+		return a.printResult(nil, "no messages")
+	}
+	return nil
+}
+
+// peek prints the messages of a partition. The limit argument limits the number of messages; 0
+// means no limit. It returns the number of messages that it fetched.
+func (a *adminCommand) peek(path string, v url.Values, partition, limit int, t *textTable) (fetched int, err error) {
 	const page = 100
-	v := url.Values{"partition": {fmt.Sprint(partition)}, "offset": {fmt.Sprint(offset)}, "limit": {fmt.Sprint(page)}}
+	v["partition"], v["limit"] = []string{fmt.Sprint(partition)}, []string{fmt.Sprint(page)}
 	if limit > 0 {
 		v.Set("limit", fmt.Sprint(min(page, limit)))
 	}
 	printPage := newPagePrinter(a, limit, t, messageRow)
-	err = eachPage(a.ctx, &a.adminFlags, queuePath(name, "messages"), "offset", v, func(list []adminapi.Message) (bool, error) {
+	err = eachPage(a.ctx, &a.adminFlags, path, "offset", v, func(list []adminapi.Message) (bool, error) {
 		if len(list) == 0 {
 			return true, nil // an empty page must not print the headings
 		}

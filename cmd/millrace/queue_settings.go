@@ -1,7 +1,6 @@
 package main
 
 import (
-	"errors"
 	"fmt"
 	"net/http"
 	"net/url"
@@ -95,13 +94,7 @@ setting shows no default, its built-in default is 0, false or empty.`,
 // changeQueue is like callQueue. If the node needs a confirmation, it asks for one unless yes is
 // set, and repeats the request.
 func (a *adminCommand) changeQueue(c *cobra.Command, yes bool, method, name, path string, body any, result *adminapi.Queue) error {
-	err := a.callQueue(method, name, path, body, result)
-	if failure, ok := errors.AsType[*apiError](err); ok && failure.Code == "unconfirmed" {
-		if err = confirm(c, yes, "%s", strings.TrimSuffix(failure.Message, adminapi.ConfirmHint)); err == nil {
-			err = a.callQueue(method, name, path+"?confirm=true", body, result)
-		}
-	}
-	return err
+	return a.queueError(name, a.callConfirmed(c, yes, method, path, body, result))
 }
 
 // pluralize formats a count with a singular or plural noun, such as "1 message" or "2 messages".
@@ -118,10 +111,10 @@ func queueSetCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use: "set NAME", Aliases: []string{"alter"}, Short: "Change the settings of a queue", Args: argRange(1, 1),
 		Long: `Change the settings of a queue. Settings that you omit stay unchanged. The number of partitions
-cannot be changed.
+cannot be changed. The command asks before it drops messages.
 
-If the configuration declares the queue, the command makes a new version of the cluster settings,
-and asks before it drops messages. What the file of a standalone node sets cannot be changed.`,
+If the configuration declares the queue, the command makes a new version of the cluster settings.
+What the file of a standalone node sets cannot be changed.`,
 		Example: "  millrace queue set orders --max-depth 1000000 --overflow drop_oldest\n  millrace queue set audit --capture ''   # stop capturing topics",
 	}
 	s.addFlags(c.Flags(), false)

@@ -251,8 +251,11 @@ func (aut *Authenticator) MayHaveTenant(p *ClientIdentity) bool {
 	if u := aut.findUser(p); u != nil && (p.Method.usesPasswordFile() || tenantID(u.Tenant) != "") {
 		name = u.Tenant
 	}
-	return name != users.AllTenants && (name != "" || len(aut.current.Load().bindings.tenants) > 0)
+	return name != users.AllTenants && (name != "" || aut.UsesTenants())
 }
+
+// UsesTenants reports whether access.tenant or a listener assigns tenants.
+func (aut *Authenticator) UsesTenants() bool { return len(aut.current.Load().bindings.tenants) > 0 }
 
 // warnAboutLostTenants logs the users that have a tenant in old, but none in next.
 func (aut *Authenticator) warnAboutLostTenants(old, next *users.Table) {

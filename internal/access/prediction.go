@@ -5,6 +5,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
+	"net/netip"
 	"slices"
 	"strings"
 
@@ -39,6 +41,25 @@ func (aut *Authenticator) PredictIdentity(ctx context.Context, clientID, user st
 		p.Tenants = []tenant.ID{tenant.ID(granted)}
 	}
 	return p, err
+}
+
+// PredictRefusal returns the error that refuses a client whatever its credentials, or nil. user is
+// "" for an anonymous client. isCertain is false if other methods than the built-in users decide.
+func (aut *Authenticator) PredictRefusal(user string, from netip.Addr) (isCertain bool, refusal error) {
+	w := aut.current.Load()
+	hasOtherMethod := slices.ContainsFunc(w.methods, func(m loginMethod) bool {
+		_, isLast := m.(unknownUserAuth)
+		return !isLast && m.method() != ByPassword
+	})
+	switch {
+	case user != "" && aut.passwords.users.Load().Find(user) != nil:
+		return true, nil
+	case hasOtherMethod || w.o.External:
+		return false, nil
+	case user != "" && len(w.methods) > 0:
+		return true, fmt.Errorf("there is no user %s", user)
+	}
+	return true, w.checkAnonymous(&ClientIdentity{User: user, Remote: net.TCPAddrFromAddrPort(netip.AddrPortFrom(from, 0))})
 }
 
 // predictMethod returns a user's method, and the tenant in the password file or the database.

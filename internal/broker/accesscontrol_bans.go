@@ -24,8 +24,15 @@ func (l *banList) check(b *Broker, now int64, id, user string, address netip.Add
 
 // IsUserBanned reports whether a ban of the user is in force. It is safe for concurrent use.
 func (ac *AccessControl) IsUserBanned(user string) bool {
-	l := ac.bans.Load()
-	return l != nil && l.index.Check(ac.b.clock.Now(), "", user, netip.Addr{}) != nil
+	return ac.CheckBans("", user, netip.Addr{}) != nil
+}
+
+// CheckBans returns the error with which a ban would refuse a client, or nil.
+func (ac *AccessControl) CheckBans(id, user string, from netip.Addr) error {
+	if l := ac.bans.Load(); l != nil {
+		return l.index.Check(ac.b.clock.Now(), id, user, from)
+	}
+	return nil
 }
 
 // isDeleting reports whether a tenant is being deleted.

@@ -3,11 +3,13 @@ package broker
 import (
 	"bytes"
 	"errors"
+	"fmt"
 	"log/slog"
 	"math"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/access"
+	"github.com/millrace-mq/millrace/internal/broker/insight"
 	"github.com/millrace-mq/millrace/internal/platform/fairshare"
 	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 	"github.com/millrace-mq/millrace/mqtt"
@@ -163,7 +165,12 @@ func (h *handshake) authorizeWill() error {
 		h.discardWill(p, denialDetail(err))
 		return nil
 	}
-	return err
+	if _, isUnavailable := errors.AsType[*authUnavailableError](err); isUnavailable {
+		return err
+	}
+	code, reason := codeAndReason(err)
+	cause := fmt.Sprintf("the client may not publish its will to %s: %s", insight.Truncate(string(p.Will.Topic), insight.MaxTopic), denialDetail(err))
+	return &access.RefusalError{Public: &mqtt.Error{Code: code, Reason: reason}, Cause: cause}
 }
 
 // globalizeConnect rewrites an authenticated CONNECT with the client ID that the login has

@@ -149,6 +149,13 @@ func (w *Worker) recordSubscription(kind history.ClientEventKind, s *subscriptio
 	}
 }
 
+// recordDenial records that a client may not receive a message that its subscription matches.
+func (w *Worker) recordDenial(c *Client, m *message.Message) {
+	if r := w.b.history.recorder; r != nil {
+		r.RecordDenial(w.index, w.turn.Now(), c.id(), m)
+	}
+}
+
 // recordArrival notifies the recorder of a client's new connection. It must be called before any
 // other event or message of that connection is recorded.
 func (w *Worker) recordArrival(c *Client) {

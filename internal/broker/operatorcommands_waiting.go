@@ -15,7 +15,7 @@ type WaitingMessage struct {
 	IsSent                bool
 	Topic, Props, Payload []byte
 	QoS                   byte
-	Expires               int64
+	Published, Expires    int64  // 0 if unknown or never
 	DeliveryID            string // set if the message is watched for this client
 }
 
@@ -70,7 +70,7 @@ func (b *Broker) ListWaiting(id string, q *WaitingQuery) (list []WaitingMessage,
 func copyWaiting(clientID string, w *session.WaitingMessage) WaitingMessage {
 	m := w.Message
 	out := WaitingMessage{
-		Name: w.Name, IsSent: w.PacketID != 0, QoS: w.QoS, Expires: m.Expires,
+		Name: w.Name, IsSent: w.PacketID != 0, QoS: w.QoS, Published: m.Stamp.Time(), Expires: m.Expires,
 		Topic: bytes.Clone(m.Topic), Props: bytes.Clone(m.Props), Payload: bytes.Clone(m.Payload),
 	}
 	if watch := m.Watch(); watch.Client == clientID {

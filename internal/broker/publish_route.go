@@ -377,6 +377,7 @@ func (p *Publication) deliverLocked(c *Client, s *subscription, same *encodedPub
 		if w.traced() {
 			w.traceMessage(nil, "denied", c.id(), p.m, "the client is not authorized to receive this topic")
 		}
+		w.recordDenial(c, p.m)
 		return
 	case !p.isRecipient(c), kept != nil && p.isDuplicateIn(kept.shard), kept == nil && p.wasDelivered():
 		return

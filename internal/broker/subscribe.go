@@ -194,10 +194,18 @@ func (c *Connection) subscribe(w *Worker, s *subscription, publishProps mqtt.Use
 		return c.RefuseFilter(w, s, errLowDisk), nil
 	}
 	w.deliverBroadcasts(client)
-	if same := client.sess.Subscription(s.Filter); same != nil && group != "" {
+	same := client.sess.Subscription(s.Filter)
+	if same != nil && group != "" {
 		s.More = same.More // the membership continues
 	}
+	changesOptions := same != nil && (same.QoS != s.QoS || same.NoLocal != s.NoLocal)
+	if changesOptions { // the history shows this as the end of one subscription, and a new one
+		w.recordSubscription(history.Unsubscribed, same)
+	}
 	code, old, err := client.sess.Subscribe(s)
+	if changesOptions {
+		w.recordSubscription(history.Subscribed, same)
+	}
 	if err == nil && !code.IsError() {
 		client.noteChangedAnswers(w)
 		client.beginSubscription(w, s, old)

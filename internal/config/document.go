@@ -196,6 +196,15 @@ func (d Document) SetList(key string, items []string) error {
 			d[key[:at]] = entryValue
 		}
 	}
+	if strings.HasPrefix(key, "connectors.") && strings.HasSuffix(key, ".out") {
+		items = slices.Clone(items)
+		for i := range items {
+			var err error
+			if items[i], err = normalizeRoute(items[i]); err != nil {
+				return &Error{Key: fmt.Sprintf("%s[%d]", key, i), Reason: "invalid route: " + err.Error()}
+			}
+		}
+	}
 	d[key] = encodeValue(reflect.ValueOf(items))
 	return nil
 }

@@ -101,14 +101,58 @@ func (c *Connector) WithRoutes(source, text string) (*Connector, error) {
 	var document yaml.Node
 	if err := yaml.Unmarshal([]byte(text), &document); err != nil {
 		d.addSyntaxError(err, []byte(text))
-	} else if len(document.Content) == 0 || document.Content[0].Kind != yaml.SequenceNode {
+	} else if list := findRouteList(&document); list == nil {
 		d.addAt(settingOrigin{source: source}, "", "expected a YAML list of routes, such as: - {from: sensors/+, where: payload.alarm == true}")
-	} else if !d.refuseTags(document.Content[0]) {
-		d.setOrigin("out", d.originOf(document.Content[0]))
-		d.decodeRoutes(document.Content[0], reflect.ValueOf(&changed.Out).Elem(), "out")
+	} else if !d.refuseTags(list) {
+		d.setOrigin("out", d.originOf(list))
+		d.decodeRoutes(list, reflect.ValueOf(&changed.Out).Elem(), "out")
 		changed.parseOut(d.errorCollector, "out")
 	}
 	return &changed, d.err()
+}
+
+// findRouteList returns the list that a document consists of, with or without the key "out". It
+// returns nil for any other document.
+func findRouteList(document *yaml.Node) *yaml.Node {
+	if len(document.Content) == 0 {
+		return nil
+	}
+	n := document.Content[0]
+	if n.Kind == yaml.MappingNode && len(n.Content) == 2 && n.Content[0].Value == "out" {
+		n = n.Content[1]
+	}
+	if n.Kind != yaml.SequenceNode {
+		return nil
+	}
+	return n
+}
+
+var blockRoute = regexp.MustCompile(`(?m)^(- +| *)from: `)
+
+// normalizeRoute converts a route that is written in block style, as in a file, to the form of an
+// item of Connector.Out. It returns any other item unchanged.
+func normalizeRoute(item string) (string, error) {
+	if strings.HasPrefix(item, "{") || !blockRoute.MatchString(item) {
+		return item, nil
+	}
+	var document yaml.Node
+	if err := yaml.Unmarshal([]byte(item), &document); err != nil {
+		return "", err
+	}
+	n := document.Content[0]
+	if n.Kind == yaml.SequenceNode && len(n.Content) == 1 {
+		n = n.Content[0]
+	}
+	if n.Kind != yaml.MappingNode {
+		return "", errors.New("each item holds one route")
+	} else if hasTag(n) {
+		return "", errors.New("quote each value that starts with '!'")
+	}
+	return formatRouteMapping(n), nil
+}
+
+func hasTag(n *yaml.Node) bool {
+	return n.Style&yaml.TaggedStyle != 0 || slices.ContainsFunc(n.Content, hasTag)
 }
 
 // decodeRoutes decodes a YAML list of routes, and records the line of each of their settings.

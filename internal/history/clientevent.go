@@ -66,6 +66,8 @@ func (k ClientEventKind) String() string {
 const (
 	sessionRate, sessionBurst = 64 << 10, 4 << 20
 	dropRate, dropBurst       = 16 << 10, 256 << 10
+	// Denials are routine where devices subscribe to more than they may receive.
+	denialRate, denialBurst = 1 << 10, 64 << 10
 	// eventSize is the number of bytes charged against the rate limit per event, in addition to the
 	// client ID and the filter or topic.
 	eventSize = 24
@@ -79,6 +81,8 @@ type eventLane struct {
 	sessions, drops tokenBucket
 	unrecorded      map[string]bool // clients that already have an Unrecorded event in this period
 	until           int64           // end of the current UnrecordedTime period
+	denials         tokenBucket
+	denialsUntil    int64 // end of the period that the last Unrecorded event for denials covers
 	payload         []byte
 }
 
@@ -108,6 +112,25 @@ func (r *Recorder) RecordDrop(loop int, now int64, to drop.Destination, name []b
 		r.addEvent(l, now, client, &ClientEvent{Kind: Dropped, Published: m.Stamp.Time(), Checksum: m.Checksum(), Why: why, NotClient: !to.IsClient()}, name)
 	} else {
 		r.skipEvent(l, now, client)
+	}
+}
+
+// DeniedByACL is the ClientEvent.Why of a message that matched a subscription, but that the client
+// was not allowed to receive. An Unrecorded event with this reason covers only such events.
+const DeniedByACL = "acl"
+
+// RecordDenial records that a client was not allowed to receive m.
+func (r *Recorder) RecordDenial(loop int, now int64, client string, m *message.Message) {
+	l := r.lane(loop)
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	switch {
+	case now < l.events.denialsUntil || message.Reserved(m.Topic) || r.excludes(m.Topic):
+	case l.events.denials.allow(now, eventSize+len(client)+len(m.Topic), denialRate, denialBurst):
+		r.addEvent(l, now, client, &ClientEvent{Kind: Dropped, Published: m.Stamp.Time(), Checksum: m.Checksum(), Why: DeniedByACL}, m.Topic)
+	default:
+		l.events.denialsUntil = now + UnrecordedTime
+		r.addEvent(l, now, "", &ClientEvent{Kind: Unrecorded, Why: DeniedByACL}, nil)
 	}
 }
 

@@ -281,6 +281,10 @@ func (c *connector) Try(ctx context.Context) (string, error) {
 	case http.StatusUnauthorized, http.StatusProxyAuthRequired, http.StatusBadGateway, http.StatusServiceUnavailable, http.StatusGatewayTimeout,
 		http.StatusMovedPermanently, http.StatusFound, http.StatusTemporaryRedirect, http.StatusPermanentRedirect:
 		return "", fmt.Errorf("OPTIONS request: %w", r)
+	case http.StatusNotFound:
+		if !c.Runner.IsDelivering() {
+			return "", fmt.Errorf("OPTIONS request: %w; check the path, unless the endpoint answers only POST requests", r)
+		}
 	}
 	return fmt.Sprintf("the endpoint answered an OPTIONS request with status %d; no message was sent", r.status), nil
 }

@@ -3,8 +3,6 @@ package admin
 import (
 	"cmp"
 	"context"
-	"crypto/sha256"
-	"encoding/hex"
 	"errors"
 	"fmt"
 	"iter"
@@ -21,6 +19,8 @@ import (
 	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/internal/node/adminauth"
 	"github.com/millrace-mq/millrace/internal/node/configuration"
+	"github.com/millrace-mq/millrace/internal/protocol/tenant"
+	"github.com/millrace-mq/millrace/mqtt"
 )
 
 // UserFilter holds the query parameters that select users.
@@ -59,6 +59,7 @@ func (a *api) registerAccountEndpoints() {
 	registerJSON(a, endpoint{request: "GET " + u, role: adminauth.Viewer, summary: "List the users, sorted by name"}, a.listAccounts)
 	registerStream(a, endpoint{request: "POST " + prefix + "user-import", role: adminauth.Admin, summary: "Create, update or remove the users in a CSV file, all or none", accepts: "text/csv", returns: reflect.TypeFor[adminapi.Imported](), timeout: noTimeout}, "application/json", a.importUsers)
 	registerStream(a, endpoint{request: "GET " + prefix + "user-export", role: adminauth.Admin, summary: "Export users with their password hashes as CSV", timeout: noTimeout}, "text/csv", a.exportUsers)
+	registerJSON(a, endpoint{request: "GET " + u + "/{user}", role: adminauth.Viewer, summary: "Get a user"}, a.getAccount)
 	registerAction(a, endpoint{request: "PUT " + u + "/{user}", role: adminauth.Admin, summary: "Create or update a user; takes effect immediately", timeout: longTimeout}, a.setAccount)
 	registerAction(a, endpoint{request: "DELETE " + u + "/{user}", role: adminauth.Admin, summary: "Delete a user and close the user's connections", timeout: longTimeout}, a.removeAccount)
 	a.registerUserMessageEndpoints()
@@ -89,6 +90,25 @@ func (a *api) listAccounts(ctx context.Context, in *struct {
 		}
 	}
 	return paginate(some, &in.Paging, func(u adminapi.Account) string { return u.Name }), nil
+}
+
+func (a *api) getAccount(_ context.Context, in *UserParams) (out adminapi.Account, err error) {
+	u := a.Users.CopyUsers().Find(in.User)
+	if u == nil {
+		return out, NotFound("user %s not found", in.User)
+	}
+	out = adminapi.DescribeUser(u)
+	out.Version = accountVersion(u)
+	return out, nil
+}
+
+// accountVersion returns the version of a user, which may be nil. It does not depend on the
+// password, which an update keeps unless it has a new one.
+func accountVersion(u *users.User) string {
+	if u == nil {
+		return ""
+	}
+	return versionOf(adminapi.DescribeUser(u))
 }
 
 func (a *api) exportUsers(w http.ResponseWriter, _ *http.Request, in *UserFilter) {
@@ -139,6 +159,8 @@ func (a *api) importUsers(w http.ResponseWriter, r *http.Request, in *struct {
 
 func (a *api) setAccount(ctx context.Context, in *struct {
 	UserParams
+	VersionParam
+	ConfirmLockoutParam
 	Create      bool   `query:"create" doc:"Whether to fail with status 409 if the user already exists."`
 	OldPassword string `query:"old_password" enum:"revoke,keep_connections,keep" doc:"What becomes of a replaced password, as in user-import. The default for a new password is 'revoke'."`
 	Body        adminapi.AccountChange
@@ -166,6 +188,9 @@ func (a *api) setAccount(ctx context.Context, in *struct {
 	return a.editUsers(ctx, []string{name}, func(f *users.File) error {
 		u := &users.User{Name: name, Hash: hash, Groups: c.Groups, Superuser: c.Superuser}
 		old := f.Find(name)
+		if err := in.VersionParam.check("user "+name, accountVersion(old)); err != nil {
+			return err
+		}
 		if c.Tenant != nil && *c.Tenant != users.UnsetTenant {
 			u.Tenant = *c.Tenant
 		} else if c.Tenant == nil && old != nil {
@@ -183,16 +208,23 @@ func (a *api) setAccount(ctx context.Context, in *struct {
 		if err := f.Set(u); err != nil {
 			return Invalid("%v", err)
 		}
+		if old != nil && !keepsRole(u, callerFromContext(ctx), a.Users.UsesTenants()) {
+			return in.ConfirmLockoutParam.check(ctx, name)
+		}
 		return nil
 	})
 }
 
 func (a *api) removeAccount(ctx context.Context, in *struct {
 	UserParams
+	ConfirmLockoutParam
 	Purge bool `query:"purge" doc:"Whether to also delete the user's retained and queued messages, like DELETE user-messages. Otherwise its queued messages are still delivered."`
 }) error {
 	if in.Purge && callerFromContext(ctx).provisioner != nil {
 		return forbidden("a key with the role provisioner cannot delete messages; omit the parameter purge")
+	}
+	if err := in.check(ctx, in.User); err != nil {
+		return err
 	}
 	if err := a.removeUser(ctx, in.User); err != nil || !in.Purge {
 		return err
@@ -224,12 +256,6 @@ func (a *api) getRules(context.Context, *struct{}) (adminapi.RuleFile, error) {
 		return adminapi.RuleFile{}, NotFound("there are no ACL rules; set access.rules, or save the first ones")
 	}
 	return adminapi.RuleFile{Path: f.Name, Text: access.RedactRules(f.Text, f.Name), ReadOnly: current.IsFromFile(configuration.RulesKey), Version: contentVersion([]byte(f.Text))}, nil
-}
-
-// contentVersion returns a short hash of text, which is used to detect concurrent edits.
-func contentVersion(text []byte) string {
-	sum := sha256.Sum256(text)
-	return hex.EncodeToString(sum[:8])
 }
 
 func (a *api) setRules(ctx context.Context, in *struct{ Body adminapi.RuleChange }) (adminapi.RuleFile, error) {
@@ -278,5 +304,26 @@ func (a *api) testPermissions(_ context.Context, q *Question) (v adminapi.Verdic
 	asked.HasUsers, asked.External = a.Users.HasLoginMethods(), a.Users.HasAuthorizationSources()
 	asked.AddUser(a.Users.CopyUsers())
 	d := asked.Evaluate(a.Config.Read().Files[configuration.RulesKey].Name, a.Rules.FromFile())
-	return adminapi.Verdict{Allowed: d.Allowed, Partial: d.Part, Rule: d.Rule, Why: d.Why}, nil
+	v = adminapi.Verdict{Allowed: d.Allowed, Partial: d.Part, Rule: d.Rule, Why: d.Why}
+	v.Login, v.LoginWhy = a.predictLogin(&asked.Client)
+	return v, nil
+}
+
+// predictLogin returns Verdict.Login and Verdict.LoginWhy.
+func (a *api) predictLogin(c *rules.Client) (login, why string) {
+	id := c.ID
+	if c.Tenant != users.AllTenants {
+		id = tenant.ID(c.Tenant).Qualify(id)
+	}
+	isCertain, refusal := a.Users.PredictRefusal(c.User, c.Address)
+	switch refusal = cmp.Or(a.Broker.Access.CheckBans(id, c.User, c.Address), refusal); {
+	case refusal != nil:
+		if e, ok := errors.AsType[*mqtt.Error](refusal); ok {
+			return "no", e.Reason
+		}
+		return "no", refusal.Error()
+	case !isCertain:
+		return "unknown", "that depends on a token, a certificate or an external service"
+	}
+	return "yes", ""
 }

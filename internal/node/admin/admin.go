@@ -70,7 +70,7 @@ type Options struct {
 	// EditUsers changes the users that were created through the API, and applies the result.
 	EditUsers func(ctx context.Context, change func(*users.File) error) error
 	// Explain answers q with the help of get, which requests a path of this API as the caller.
-	Explain func(q *adminapi.ExplainQuery, zone *time.Location, get func(path string, result any) error) ([]string, error)
+	Explain func(q *adminapi.ExplainQuery, zone *time.Location, get func(path string, result any) error) (adminapi.Findings, error)
 	// Enter is gateway.Options.Connect.
 	Enter func(asUser bool) (net.Conn, error)
 	// LogInKey returns the identity and the rights, which may be nil, that a connection from Enter

@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
+	"net/netip"
 	"slices"
 	"strings"
 	"time"
@@ -34,9 +36,36 @@ func (a *api) describeBan(e *bans.Record) adminapi.Ban {
 	return adminapi.Ban{Kind: e.Kind, Value: e.Value, Reason: e.Reason, By: e.By, Created: a.date(e.Created), Expires: a.optionalDate(e.Until), Purge: e.Purge}
 }
 
-func (a *api) listBans(_ context.Context, in *Paging) (adminapi.Page[adminapi.Ban], error) {
-	all := slices.DeleteFunc(a.Bans.Entries(), func(e bans.Record) bool { return e.Kind == bans.Tenant })
-	entries := paginate(all, in, func(e bans.Record) string { return e.Key() })
+// BanFilter holds the query parameters that describe a client.
+type BanFilter struct {
+	Client  string `query:"client" doc:"With this parameter, 'user' or 'address', only the bans that match one of them are listed."`
+	User    string `query:"user"`
+	Address string `query:"address" doc:"IP address, with or without a port."`
+}
+
+func (f *BanFilter) matches(e *bans.Record) bool {
+	switch {
+	case e.Kind == bans.Tenant || *f == BanFilter{}:
+		return e.Kind != bans.Tenant
+	case e.Kind == bans.Client:
+		return e.Value == f.Client
+	case e.Kind == bans.User:
+		return e.Value == f.User
+	}
+	at, _ := netip.ParseAddr(f.Address) // no network contains an invalid address
+	if withPort, err := netip.ParseAddrPort(f.Address); err == nil {
+		at = withPort.Addr()
+	}
+	network, _ := netip.ParsePrefix(e.Value)
+	return network.Contains(at.Unmap())
+}
+
+func (a *api) listBans(_ context.Context, in *struct {
+	BanFilter
+	Paging
+}) (adminapi.Page[adminapi.Ban], error) {
+	all := slices.DeleteFunc(a.Bans.Entries(), func(e bans.Record) bool { return !in.matches(&e) })
+	entries := paginate(all, &in.Paging, func(e bans.Record) string { return e.Key() })
 	page := adminapi.Page[adminapi.Ban]{Items: []adminapi.Ban{}, Next: entries.Next}
 	for i := range entries.Items {
 		page.Items = append(page.Items, a.describeBan(&entries.Items[i]))
@@ -47,7 +76,7 @@ func (a *api) listBans(_ context.Context, in *Paging) (adminapi.Page[adminapi.Ba
 // canonicalValue returns the form of the value under which the ban is stored.
 func (p *BanParams) canonicalValue() (string, error) {
 	if p.Kind != bans.Address {
-		return p.Value, nil
+		return strings.TrimPrefix(p.Value, dotGuard), nil
 	}
 	network, err := rules.ParseNetwork(p.Value)
 	if err != nil {
@@ -74,7 +103,8 @@ func (c *caller) displayName() string { return cmp.Or(logging.Masked(c.name), c.
 
 func (a *api) addBan(ctx context.Context, in *struct {
 	BanParams
-	Body adminapi.NewBan
+	Confirm bool `query:"confirm" doc:"Whether to ban even if that shortens an operator's permanent ban, or locks out the user who is logged in."`
+	Body    adminapi.NewBan
 }) (out adminapi.Ban, err error) {
 	c := callerFromContext(ctx)
 	e := bans.Record{Kind: in.Kind, Reason: in.Body.Reason, By: c.displayName(), Created: a.Clock.Now(), Purge: in.Body.Purge}
@@ -92,6 +122,9 @@ func (a *api) addBan(ctx context.Context, in *struct {
 			return out, err
 		}
 	}
+	if err := a.reconcileBan(c, &e, in.Confirm); err != nil {
+		return out, err
+	}
 	c.addAuditField("duration", cmp.Or(in.Body.Duration, "permanent"))
 	if e.Purge {
 		c.addAuditField("purge", "true")
@@ -101,6 +134,24 @@ func (a *api) addBan(ctx context.Context, in *struct {
 		err = Conflict(err)
 	}
 	return a.describeBan(&e), err
+}
+
+// reconcileBan gives e the reason of the ban that it replaces, unless it has its own. It returns an
+// error if e lacks a confirmation.
+func (a *api) reconcileBan(c *caller, e *bans.Record, isConfirmed bool) error {
+	for _, old := range a.Bans.Entries() {
+		if old.Key() != e.Key() || old.Flapping {
+			continue
+		}
+		e.Reason = cmp.Or(e.Reason, old.Reason)
+		if old.Until == 0 && e.Until != 0 && !isConfirmed {
+			return unconfirmed(fmt.Sprintf("the change replaces the permanent ban by %s with one that expires", old.By))
+		}
+	}
+	if e.Kind == bans.User && c.isLoginOf(e.Value) && !isConfirmed {
+		return unconfirmed("the change " + describeLockout(c))
+	}
+	return nil
 }
 
 // checkBannedClient returns an error if a ban of the client ID would miss the clients that it is

@@ -11,6 +11,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/danielgtaylor/huma/v2"
+
 	"github.com/millrace-mq/millrace/internal/access/rules"
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/node/adminapi"
@@ -95,7 +97,16 @@ var errNodeUnreachable = errors.New("a cluster node did not respond")
 
 // ClientParams holds the path parameter that identifies a client.
 type ClientParams struct {
-	Client string `path:"client" doc:"Client ID, percent-encoded."`
+	Client string `path:"client" doc:"Client ID, percent-encoded. A leading %00 is ignored, so that browsers can send the IDs . and .. too."`
+}
+
+// dotGuard keeps a path segment of dots from being normalized away. No client ID can contain it.
+const dotGuard = "\x00"
+
+// Resolve implements huma.Resolver.
+func (p *ClientParams) Resolve(huma.Context) []error {
+	p.Client = strings.TrimPrefix(p.Client, dotGuard)
+	return nil
 }
 
 func (a *api) registerClientEndpoints() {

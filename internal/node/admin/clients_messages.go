@@ -16,7 +16,7 @@ func (nc *NodeComponents) localSessionMessages(client, after string, limit int) 
 	page.Items = make([]adminapi.SessionMessage, len(list))
 	for i, m := range list {
 		item := adminapi.SessionMessage{
-			ID: m.Name, State: "waiting", Topic: string(m.Topic), QoS: int(m.QoS), Expires: nc.optionalDate(m.Expires), DeliveryID: m.DeliveryID,
+			ID: m.Name, State: "waiting", Topic: string(m.Topic), QoS: int(m.QoS), Published: nc.optionalDate(m.Published), Expires: nc.optionalDate(m.Expires), DeliveryID: m.DeliveryID,
 			Properties: PropertiesIn(message.AppendWithoutPath(nil, m.Props)),
 		}
 		if m.IsSent {

@@ -254,12 +254,22 @@ func (nc *NodeComponents) propose(ctx context.Context, edit Edit) (p *configurat
 	if excess > 0 {
 		result.Losses = append(result.Losses, fmt.Sprintf("lets new messages displace %d messages that sessions have queued", excess))
 	}
-	result.Risks = append(nc.listDeclaredExposures(p), p.ListRisks()...)
+	if c := callerFromContext(ctx); nc.locksOut(p, c) {
+		result.Losses = append(result.Losses, describeLockout(c))
+	}
+	if err := checkEditedConnectors(p); err != nil {
+		return nil, result, err
+	}
+	result.Risks = slices.Concat(nc.listInheritedBacklogs(p), nc.listDeclaredExposures(p), p.ListRisks())
 	if result.Warnings, err = nc.reviewPasswordFile(ctx, p); err != nil {
 		return nil, result, err
 	}
 	for _, key := range current.Settings.ListLiteralSecrets(p.Settings) {
-		result.Warnings = append(result.Warnings, key+" has a literal secret, which is stored on each node and in backups; to avoid that, use a reference such as ${file:PATH}")
+		remedy := "a reference such as ${file:PATH}"
+		if strings.HasSuffix(key, ".headers") && strings.HasPrefix(key, "connectors.") {
+			remedy = "header_files"
+		}
+		result.Warnings = append(result.Warnings, key+" has a literal secret, which is stored on each node and in backups; to avoid that, use "+remedy)
 	}
 	return p, result, nil
 }

@@ -42,7 +42,7 @@ func (a *api) tryDraft(ctx context.Context, in *struct {
 		return out, err
 	}
 	p, preview, err := a.propose(ctx, func(current *configuration.State) (configuration.Content, error) {
-		return a.edit(current, &adminapi.ConfigChange{Unset: d.Unset, Set: d.Set, Lists: d.Lists})
+		return a.edit(current, &adminapi.ConfigChange{Version: d.Version, Unset: d.Unset, Set: d.Set, Lists: d.Lists})
 	})
 	if err != nil {
 		return out, err

@@ -28,8 +28,8 @@ func (in *explainInput) Resolve(ctx huma.Context) []error {
 }
 
 // explain lets Options.Explain read the API with the credentials of the request.
-func (a *api) explain(ctx context.Context, in *explainInput) (out adminapi.Findings, err error) {
-	out.Findings, err = a.Explain(&in.ExplainQuery, time.FixedZone("", in.UTCOffset*60), func(path string, result any) (err error) {
+func (a *api) explain(ctx context.Context, in *explainInput) (adminapi.Findings, error) {
+	return a.Explain(&in.ExplainQuery, time.FixedZone("", in.UTCOffset*60), func(path string, result any) (err error) {
 		r := in.request.Clone(ctx)
 		if r.URL, err = url.Parse(path); err != nil {
 			return err
@@ -43,7 +43,6 @@ func (a *api) explain(ctx context.Context, in *explainInput) (out adminapi.Findi
 		_ = json.Unmarshal(response.body.Bytes(), f) // on failure, f keeps the HTTP status text
 		return f
 	})
-	return out, err
 }
 
 // bufferedResponse keeps a whole response in memory.

@@ -13,6 +13,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/access"
 	"github.com/millrace-mq/millrace/internal/access/rules"
+	"github.com/millrace-mq/millrace/internal/access/users"
 	"github.com/millrace-mq/millrace/internal/broker"
 	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/internal/node/adminauth"
@@ -31,11 +32,27 @@ type clusterLogin struct {
 	Left   time.Duration // remaining lifetime
 }
 
-// loginRPCRequest looks up a login on another node, or deletes it if Ends is set. Key is only the
-// hash of the login token, so the request contains no secret.
+func describeLogin(in *adminauth.LoginSession) *clusterLogin {
+	return &clusterLogin{in.User, in.Proof, in.External.SealedCredentials(), time.Until(in.Expires)}
+}
+
+func (l *clusterLogin) session(key adminauth.TokenHash) *adminauth.LoginSession {
+	in := &adminauth.LoginSession{Key: key, User: l.User, Proof: l.Proof, Expires: time.Now().Add(l.Left)}
+	if len(l.Sealed) > 0 {
+		in.External = &adminauth.ExternalLogin{Sealed: l.Sealed}
+	}
+	return in
+}
+
+// loginRPCRequest looks up a login on another node, deletes it if Ends is set, or stores New. Key
+// is only the hash of the login token, so the request contains no secret.
 type loginRPCRequest struct {
 	Key  []byte
 	Ends bool
+	New  *clusterLogin
+	// Role and From are those of the user who has made New. They only decide which login to evict.
+	Role adminauth.Role
+	From string
 }
 
 // loginRPCResponse holds the requested login, or nil if the node does not have it.
@@ -47,9 +64,11 @@ func (h *PeerRPCHandlers) handleLoginRPC(_ context.Context, q *loginRPCRequest) 
 	case h.server == nil || len(q.Key) != len(adminauth.TokenHash{}):
 	case q.Ends:
 		h.server.logins.End(adminauth.TokenHash(q.Key))
+	case q.New != nil:
+		h.server.logins.Add(q.Role, q.From, q.New.session(adminauth.TokenHash(q.Key)))
 	default:
 		if in := h.server.logins.Find(adminauth.TokenHash(q.Key)); in != nil {
-			return &loginRPCResponse{&clusterLogin{in.User, in.Proof, in.External.SealedCredentials(), time.Until(in.Expires)}}, nil
+			return &loginRPCResponse{describeLogin(in)}, nil
 		}
 	}
 	return new(loginRPCResponse), nil
@@ -91,12 +110,19 @@ func (o *Options) fetchPeerLogin(ctx context.Context, c *caller, token string) *
 	if response == nil {
 		return nil
 	}
-	in := &adminauth.LoginSession{Key: key, User: response.User, Proof: response.Proof, Expires: time.Now().Add(response.Left), External: nil}
-	if len(response.Sealed) > 0 {
-		in.External = &adminauth.ExternalLogin{Sealed: response.Sealed}
-	}
+	in := response.session(key)
 	o.logins.Add(o.loginRole(in.Proof), c.host(), in)
 	return in
+}
+
+// addLogin stores a new login on all nodes that respond at once, so that it outlasts this one.
+func (o *Options) addLogin(ctx context.Context, c *caller, in *adminauth.LoginSession) {
+	o.logins.Add(c.role, c.host(), in)
+	if o.Member != nil {
+		ctx, cancel := context.WithTimeout(ctx, peerRPCTimeout/3)
+		defer cancel()
+		o.broadcastLoginRPC(ctx, &loginRPCRequest{Key: in.Key[:], New: describeLogin(in), Role: c.role, From: c.host()})
+	}
 }
 
 func (a *api) registerLoginEndpoints() {
@@ -129,7 +155,7 @@ func (a *api) login(ctx context.Context, in *struct{ Body adminapi.Credentials }
 	if externalUser(proof) != "" {
 		session.External = adminauth.NewExternalLogin(token, adminauth.LoginRequest{Credentials: in.Body, Remote: c.remote}, proof)
 	}
-	a.logins.Add(role, c.host(), session)
+	a.addLogin(ctx, c, session)
 	return adminapi.LoggedIn{Token: token, Role: role.String(), Expires: adminapi.Date(ends)}, nil
 }
 
@@ -152,6 +178,12 @@ func (a *api) logout(ctx context.Context, _ *struct{}) error {
 
 // roleGroups maps user groups to admin API roles, most privileged first.
 var roleGroups = []roleGroup{{rules.AdminGroup, adminauth.Admin}, {rules.OperatorGroup, adminauth.Operator}, {rules.ViewerGroup, adminauth.Viewer}}
+
+// keepsRole reports whether u can log in with at least the caller's role; see verifyPassword.
+func keepsRole(u *users.User, c *caller, usesTenants bool) bool {
+	hasRole := slices.ContainsFunc(roleGroups, func(r roleGroup) bool { return r.role >= c.role && slices.Contains(u.Groups, r.group) })
+	return hasRole && (u.Tenant == users.AllTenants || u.Tenant == "" && !usesTenants)
+}
 
 type roleGroup struct {
 	group string

@@ -204,7 +204,7 @@ func (a *api) finishSignOn(w http.ResponseWriter, r *http.Request) (token string
 	}
 	a.recordAudit(c, http.StatusOK)
 	token = rand.Text()
-	a.logins.Add(c.role, c.host(), &adminauth.LoginSession{Key: adminauth.HashToken(token), User: user, Proof: proof, Expires: time.Now().Add(loginLifetime), External: nil})
+	a.addLogin(r.Context(), c, &adminauth.LoginSession{Key: adminauth.HashToken(token), User: user, Proof: proof, Expires: time.Now().Add(loginLifetime), External: nil})
 	return token, nil
 }
 

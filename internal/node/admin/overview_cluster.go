@@ -46,7 +46,7 @@ func (a *api) overview(ctx context.Context, in *adminapi.NodeParam) (o adminapi.
 func addNodeOverview(o *adminapi.Overview, n *nodeOverview) {
 	o.Nodes = append(o.Nodes, adminapi.NodeSummary{
 		Name: n.Node, Zone: n.Zone, Version: n.Version, Started: n.Started, Ready: n.Ready, Clients: n.Clients, Connections: n.Connections,
-		MessagesIn: n.Rates["messages_in"], MessagesOut: n.Rates["messages_out"], Latency: n.Latency, Memory: n.Memory, Disk: n.Disk,
+		MessagesIn: n.Rates["messages_in"], MessagesOut: n.Rates["messages_out"], Latency: n.Latency, Memory: n.Memory, Disk: n.Disk, Listeners: n.Listeners,
 	})
 	o.Connections = o.Connections + n.Connections
 	o.Clients = o.Clients + n.Clients

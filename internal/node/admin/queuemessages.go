@@ -37,16 +37,25 @@ func (a *api) registerQueueMessageEndpoints() {
 	registerJSON(a, endpoint{request: "POST " + q + "discard", role: adminauth.Operator, summary: "Delete selected dead letters"}, a.discard)
 }
 
-func (a *api) peek(_ context.Context, in *struct {
-	QueueParams
+// PeekParams holds the query parameters that select stored messages.
+type PeekParams struct {
 	Partition int   `query:"partition" minimum:"0" default:"0"`
 	Offset    int64 `query:"offset" minimum:"0" default:"0" doc:"Offset of the first message to return."`
 	Limit     int   `query:"limit" minimum:"1" maximum:"1000" default:"10" doc:"Maximum number of messages to return. A page ends early once it holds 1 MiB of messages."`
+}
+
+func (a *api) peek(_ context.Context, in *struct {
+	QueueParams
+	PeekParams
 }) (page adminapi.Page[adminapi.Message], err error) {
 	q, err := a.findQueue(in.Queue)
 	if err != nil {
 		return page, err
 	}
+	return a.peekQueue(q, &in.PeekParams)
+}
+
+func (a *api) peekQueue(q *queues.Queue, in *PeekParams) (page adminapi.Page[adminapi.Message], err error) {
 	if in.Partition >= len(q.Partitions()) {
 		return page, Invalid("parameter partition: must be at most %d", len(q.Partitions())-1)
 	}

@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -150,7 +151,7 @@ func (a *api) listQueues(ctx context.Context, in *Paging) (adminapi.Page[adminap
 func (a *api) queueDetail(q *queues.Queue) adminapi.Queue {
 	s := a.queueSummary(q)
 	settings := *q.Settings()
-	s.Settings = &settings
+	s.Settings, s.Version = &settings, versionOf(&settings)
 	return s
 }
 
@@ -189,18 +190,24 @@ func (a *api) createQueue(ctx context.Context, in *struct {
 
 func (a *api) alterQueue(ctx context.Context, in *struct {
 	QueueParams
-	Confirm bool `query:"confirm" doc:"Whether to add a capture filter that shows topics to consumers that may not read them, and to change a declared queue even if that drops messages or removes a capture filter."`
+	VersionParam
+	Confirm bool `query:"confirm" doc:"Whether to make the change even if it drops messages, adds a capture filter that shows topics to consumers that may not read them, or removes one from a declared queue."`
 	Body    settings
 }) (adminapi.Queue, error) {
 	callerFromContext(ctx).addAuditField("settings", truncate(string(in.Body.raw), maxEventText))
 	r := a.Replicas.Table().FindQueue(in.Queue)
 	if r == nil || r.Declaration == nil || in.Queue == catalog.History {
 		return a.updateQueueSettings(ctx, in.Queue, func(s *catalog.QueueSettings) error {
-			if err := in.Body.applyTo(s); err != nil {
+			if err := cmp.Or(in.check("queue "+in.Queue, versionOf(s)), in.Body.applyTo(s)); err != nil || in.Confirm {
 				return err
 			}
-			return a.checkCaptures(in.Queue, s.Capture, in.Confirm)
+			return a.previewQueueChange(in.Queue, s)
 		})
+	}
+	if current, err := a.getQueue(ctx, &in.QueueParams); err != nil {
+		return current, err
+	} else if err := in.check("queue "+in.Queue, current.Version); err != nil {
+		return current, err
 	}
 	// The settings of a declared queue are changed through the cluster settings. Only pausing and
 	// resuming change the queue directly.
@@ -226,6 +233,19 @@ func (a *api) alterQueue(ctx context.Context, in *struct {
 		return a.pause(paused)(ctx, &in.QueueParams)
 	}
 	return a.getQueue(ctx, &in.QueueParams)
+}
+
+// previewQueueChange returns an error if valid settings for a queue need a confirmation.
+func (a *api) previewQueueChange(name string, next *catalog.QueueSettings) error {
+	q, err := a.findQueue(name)
+	if err != nil || next.Check() != nil || next.Partitions != len(q.Partitions()) {
+		return err // tryQueueUpdate reports invalid settings
+	}
+	preview := adminapi.ConfigResult{Losses: a.Config.Store().ListQueueLosses(q, q.Settings(), next), Risks: a.listExposures(name, next.Capture)}
+	if text := preview.Unconfirmed(adminapi.ConfirmsNothing); text != "" {
+		return unconfirmed(text)
+	}
+	return nil
 }
 
 func (a *api) pause(paused bool) func(context.Context, *QueueParams) (adminapi.Queue, error) {

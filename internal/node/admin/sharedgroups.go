@@ -15,6 +15,7 @@ import (
 func (a *api) registerSharedGroupEndpoints() {
 	const g = prefix + "shared-groups"
 	registerJSON(a, endpoint{request: "GET " + g, role: adminauth.Viewer, summary: "List the shared subscription groups that have a backlog"}, a.listSharedGroups)
+	registerJSON(a, endpoint{request: "GET " + g + "/messages", role: adminauth.Viewer, summary: "Browse the backlog or the dead letters of a shared subscription group without consuming them"}, a.peekSharedGroup)
 	registerJSON(a, endpoint{request: "POST " + g + "/purge", role: adminauth.Operator, summary: "Purge the backlog of a shared subscription group"}, a.purgeSharedGroup)
 	registerJSON(a, endpoint{request: "POST " + g + "/delete", role: adminauth.Operator, summary: "Delete the backlog of a shared subscription group that has no subscriber"}, a.deleteSharedGroup)
 	registerJSON(a, endpoint{request: "POST " + g + "/redrive", role: adminauth.Operator, summary: "Move up to 10,000 dead letters of a shared subscription group back to its backlog"}, a.redriveSharedGroup)
@@ -31,7 +32,7 @@ func (a *api) listSharedGroups(_ context.Context, in *struct {
 	for _, q := range some.Items {
 		s, limits := q.Total((*queues.Partition).Status), q.Settings()
 		g := adminapi.SharedGroup{
-			Name: q.Name, Depth: s.Depth, Bytes: s.PendingBytes, MaxMessages: limits.MaxDepth, MaxBytes: int64(config.Or(limits.MaxBytes, 0)), DiskShare: q.DiskShare(),
+			Name: q.Name, Partitions: len(q.Partitions()), Depth: s.Depth, Bytes: s.PendingBytes, MaxMessages: limits.MaxDepth, MaxBytes: int64(config.Or(limits.MaxBytes, 0)), DiskShare: q.DiskShare(),
 			Dropped: s.Dropped, Oldest: a.optionalDate(s.Oldest), Leaderless: slices.ContainsFunc(q.Partitions(), (*queues.Partition).LacksLeader),
 			Expires: a.optionalDate(a.Queues.BacklogExpiry(q.Name)),
 		}
@@ -57,6 +58,17 @@ func (a *api) findBacklog(ctx context.Context, name string) (*queues.Queue, erro
 	}
 	callerFromContext(ctx).addAuditField("group", q.Name)
 	return q, nil
+}
+
+func (a *api) peekSharedGroup(ctx context.Context, in *struct {
+	Name string `query:"name" required:"true" doc:"The subscription's filter, $share/GROUP/FILTER. For the dead letters, $share/GROUP$dlq/FILTER."`
+	PeekParams
+}) (page adminapi.Page[adminapi.Message], err error) {
+	q, err := a.findBacklog(ctx, in.Name)
+	if err != nil {
+		return page, err
+	}
+	return a.peekQueue(q, &in.PeekParams)
 }
 
 func (a *api) purgeSharedGroup(ctx context.Context, in *struct{ Body adminapi.SharedGroupName }) (adminapi.Purged, error) {

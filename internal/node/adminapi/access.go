@@ -59,6 +59,7 @@ type Account struct {
 	Superuser bool     `json:"superuser" doc:"Whether the user bypasses all ACL rules."`
 	Tenant    string   `json:"tenant,omitempty" doc:"Tenant of the user's clients, or * for all tenants. Omitted if the settings decide."`
 	Source    string   `json:"source" enum:"file,api" doc:"Where the user is defined. The API cannot change a user of the password file."`
+	Version   string   `json:"version,omitempty" doc:"Version of the other fields, for a conditional update. Omitted in lists."`
 }
 
 // DescribeUser converts a user to its API form.
@@ -67,7 +68,7 @@ func DescribeUser(u *users.User) Account {
 	if u.IsFromFile {
 		source = "file"
 	}
-	return Account{u.Name, append([]string{}, u.Groups...), u.Superuser, u.Tenant, source}
+	return Account{Name: u.Name, Groups: append([]string{}, u.Groups...), Superuser: u.Superuser, Tenant: u.Tenant, Source: source}
 }
 
 // Imported is the result of an import of users.
@@ -113,10 +114,12 @@ type RuleChange struct {
 
 // Verdict is the result of a permission test.
 type Verdict struct {
-	Allowed bool   `json:"allowed"`
-	Partial bool   `json:"part" doc:"True if the client is allowed to receive messages on some, but not all, of the topics that the filter matches."`
-	Rule    string `json:"rule,omitempty" doc:"Location of the deciding rule, as FILE:LINE."`
-	Why     string `json:"why"`
+	Allowed  bool   `json:"allowed"`
+	Partial  bool   `json:"part" doc:"True if the client is allowed to receive messages on some, but not all, of the topics that the filter matches."`
+	Rule     string `json:"rule,omitempty" doc:"Location of the deciding rule, as FILE:LINE."`
+	Why      string `json:"why"`
+	Login    string `json:"login,omitempty" enum:"yes,no,unknown" doc:"Whether the client could log in, given the right credentials. 'allowed' does not depend on it."`
+	LoginWhy string `json:"login_why,omitempty" doc:"Reason why 'login' is not yes."`
 }
 
 // APIKey describes a named bearer token.

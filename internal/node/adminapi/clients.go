@@ -112,6 +112,7 @@ type SessionMessage struct {
 	Topic         string      `json:"topic"`
 	QoS           int         `json:"qos"`
 	Expires       string      `json:"expires,omitempty" format:"date-time"`
+	Published     string      `json:"published,omitempty" format:"date-time" doc:"Timestamp of the message in the message history. Omitted if unknown."`
 	DeliveryID    string      `json:"delivery_id,omitempty" doc:"Set if the publisher has asked for this client's delivery events."`
 	Payload       *string     `json:"payload,omitempty" doc:"Payload as text. If it is not valid UTF-8, payload_base64 is set instead."`
 	PayloadBase64 []byte      `json:"payload_base64,omitempty"`
@@ -135,5 +136,14 @@ func (q *ExplainQuery) SelectsMessage() bool {
 
 // Findings is the response to an ExplainQuery.
 type Findings struct {
-	Findings []string `json:"findings" doc:"Sentences for a person to read. Their wording can change."`
+	Findings  []string          `json:"findings" doc:"Sentences for a person to read. Their wording can change."`
+	Receivers []ReceiverOutcome `json:"receivers,omitempty" doc:"For a selected message, the outcome for each matching subscription."`
+}
+
+// ReceiverOutcome is the result of delivering a message to one subscriber.
+type ReceiverOutcome struct {
+	Client  string `json:"client"`
+	Filter  string `json:"filter"`
+	Outcome string `json:"outcome" doc:"From a recorded event: later, denied, dropped, unacknowledged or rejected. From the client's session: in_flight or waiting. From the absence of such facts: acknowledged, sent, own, away or shared. Otherwise unknown."`
+	Detail  string `json:"detail"`
 }

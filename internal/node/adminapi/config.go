@@ -53,7 +53,7 @@ type ConfigResult struct {
 	Previous uint64          `json:"previous" doc:"Version that the change is based on."`
 	Version  uint64          `json:"version" doc:"Current version. It equals 'previous' unless the change was applied."`
 	Changes  []config.Change `json:"changes"`
-	Losses   []string        `json:"losses,omitempty" doc:"Messages that the change deletes. The change needs 'confirm' then."`
+	Losses   []string        `json:"losses,omitempty" doc:"Messages that the change deletes, and the loss of the caller's own access. The change needs 'confirm' then."`
 	Risks    []string        `json:"risks,omitempty" doc:"Parts of the change that are not known to be harmless, such as any change to an access setting. The change needs 'confirm_risks' or 'confirm' then."`
 	Warnings []string        `json:"warnings,omitempty" doc:"Notes that need no confirmation, such as on literal secrets."`
 	Nodes    []ConfigStatus  `json:"nodes,omitempty" doc:"State of each node after the change."`

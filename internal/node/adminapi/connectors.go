@@ -56,6 +56,7 @@ type Synced struct {
 
 // ConnectorDraft is a change of one connector's settings. Its fields are those of ConfigChange.
 type ConnectorDraft struct {
+	Version      *uint64             `json:"version,omitempty" doc:"Version of the cluster settings that the draft is based on. The request fails if that is not the current one."`
 	Unset        []string            `json:"unset,omitempty" doc:"Keys of settings to reset to their defaults. Each key begins with connectors.NAME."`
 	Set          map[string]string   `json:"set,omitempty" doc:"Values by key, in the syntax of the flag --set."`
 	Lists        map[string][]string `json:"lists,omitempty" doc:"Items of list settings by key. A masked secret keeps its current value."`

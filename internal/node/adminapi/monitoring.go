@@ -157,18 +157,19 @@ func (p *Point) UnmarshalJSON(text []byte) error {
 
 // NodeSummary describes one node in the overview of a cluster.
 type NodeSummary struct {
-	Name        string  `json:"name"`
-	Zone        string  `json:"zone,omitempty"`
-	Version     string  `json:"version"`
-	Started     string  `json:"started" format:"date-time"`
-	Ready       bool    `json:"ready"`
-	Clients     uint64  `json:"clients" doc:"Number of connected clients whose sessions the node serves."`
-	Connections uint64  `json:"connections" doc:"Number of open connections to the node."`
-	MessagesIn  float64 `json:"messages_in" doc:"Messages received per second."`
-	MessagesOut float64 `json:"messages_out" doc:"Messages sent per second."`
-	Latency     Latency `json:"latency"`
-	Memory      Memory  `json:"memory"`
-	Disk        Disk    `json:"disk"`
+	Name        string     `json:"name"`
+	Zone        string     `json:"zone,omitempty"`
+	Version     string     `json:"version"`
+	Started     string     `json:"started" format:"date-time"`
+	Ready       bool       `json:"ready"`
+	Clients     uint64     `json:"clients" doc:"Number of connected clients whose sessions the node serves."`
+	Connections uint64     `json:"connections" doc:"Number of open connections to the node."`
+	MessagesIn  float64    `json:"messages_in" doc:"Messages received per second."`
+	MessagesOut float64    `json:"messages_out" doc:"Messages sent per second."`
+	Latency     Latency    `json:"latency"`
+	Memory      Memory     `json:"memory"`
+	Disk        Disk       `json:"disk"`
+	Listeners   []Listener `json:"listeners,omitempty"`
 }
 
 // TimelineEvent is something that happened to a cluster.

@@ -135,6 +135,7 @@ type Queue struct {
 	Oldest string `json:"oldest,omitempty"`
 	// Settings is set only in responses about a single queue. It is nil in lists.
 	Settings *catalog.QueueSettings `json:"settings,omitempty"`
+	Version  string                 `json:"version,omitempty" doc:"Version of the settings, for a conditional update. Omitted in lists."`
 }
 
 // QueueRates holds the messages per second of a queue, over the last 10 seconds.
@@ -175,6 +176,7 @@ type Purged struct {
 // SharedGroup describes a shared subscription group that has a backlog.
 type SharedGroup struct {
 	Name        string `json:"name" doc:"The subscription's filter, $share/GROUP/FILTER. That of a tenant has global names. $share/GROUP$dlq/FILTER holds the group's dead letters."`
+	Partitions  int    `json:"partitions" doc:"Number of parts of the backlog. A busy group has several."`
 	Members     int    `json:"members" doc:"Sessions that have the subscription, connected or not."`
 	Connected   int    `json:"connected" doc:"Members that are connected."`
 	Depth       uint64 `json:"depth" doc:"Messages in the backlog, including those in flight."`

@@ -128,17 +128,13 @@ func (s *VersionStore) ListLosses(p *Proposal) (losses []string, err error) {
 		isSooner := config.Or(next.Configuration.Backlogs.Expiry, math.MaxInt64) < config.Or(p.From.table.Configuration.Backlogs.Expiry, math.MaxInt64)
 		if isSooner && old.AbandonedAt != 0 && q != nil {
 			if n := q.Total((*queues.Partition).Status).Depth; n > 0 {
-				losses = append(losses, fmt.Sprintf("shortens the time for which %s of %s wait for a subscriber", countMessages(n), old.Name))
+				losses = append(losses, fmt.Sprintf("shortens the time for which %s of %s wait for a subscriber", CountMessages(n), old.Name))
 			}
 		}
 		switch {
 		case r == old || q == nil:
 		case old.Name != catalog.History:
-			if n, isExact := s.countDrops(q, &old.Settings, &r.Settings); isExact && n > 0 {
-				losses = append(losses, fmt.Sprintf("drops %s of %s", countMessages(n), old.Name))
-			} else if n > 0 {
-				losses = append(losses, fmt.Sprintf("drops up to %s of %s", countMessages(n), old.Name))
-			}
+			losses = append(losses, s.ListQueueLosses(q, &old.Settings, &r.Settings)...)
 		case r.Declaration == nil:
 			losses = append(losses, "deletes the message history")
 		default:
@@ -151,6 +147,25 @@ func (s *VersionStore) ListLosses(p *Proposal) (losses []string, err error) {
 		losses = append(losses, fmt.Sprintf("deletes all but %d replicas of the data", next.ReplicationFactor()))
 	}
 	return losses, nil
+}
+
+// ListQueueLosses describes the messages that the next settings of a queue would drop.
+func (s *VersionStore) ListQueueLosses(q *queues.Queue, old, next *catalog.QueueSettings) []string {
+	switch n, isExact := s.countDrops(q, old, next); {
+	case n == 0:
+		return nil
+	case isExact:
+		return []string{fmt.Sprintf("drops %s of %s", CountMessages(n), q.Name)}
+	default:
+		return []string{fmt.Sprintf("drops up to %s of %s", CountMessages(n), q.Name)}
+	}
+}
+
+// FindFileUser returns a user of the proposal's password file, or nil.
+func (p *Proposal) FindFileUser(name string) *users.User {
+	f := p.Files[UsersKey]
+	all, _ := users.Parse(f.Text, f.Name) // CheckFiles reports errors
+	return all[name]
 }
 
 // ListRisks describes the changes of a proposal that are not known to be harmless.
@@ -182,7 +197,8 @@ func (p *Proposal) ListRisks() (risks []string) {
 	return risks
 }
 
-func countMessages(n uint64) string {
+// CountMessages formats a number of messages.
+func CountMessages(n uint64) string {
 	if n == 1 {
 		return "1 message"
 	}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"maps"
 	"net/netip"
 	"net/url"
 	"slices"
@@ -62,6 +63,7 @@ func (e *Explainer) explainClient(id, topic string) error {
 			e.addFinding("Note: %s.", f.Message)
 		}
 		e.describeMissingSession(id, page.Items)
+		e.explainBans(&adminapi.Client{ID: id})
 		e.explainHandshakes()
 		return nil
 	}
@@ -72,13 +74,61 @@ func (e *Explainer) explainClient(id, topic string) error {
 	c.Refusals = slices.DeleteFunc(c.Refusals, func(r adminapi.Refusal) bool { return e.node != "" && r.Node != e.node })
 	e.describeSession(&c)
 	e.describeRefusals(c.Refusals)
+	isBanned := !c.Connected && e.explainBans(&c.Client)
 	if !c.Connected {
 		e.explainHandshakes()
 	}
-	if topic != "" && c.HasSession() {
+	if topic != "" {
+		e.explainPublish(topic)
+	}
+	if topic != "" && c.HasSession() && !isBanned {
 		return e.explainMessage(topic)
 	}
 	return nil
+}
+
+// explainBans adds a finding for each ban that keeps c from connecting, and reports whether there
+// is one.
+func (e *Explainer) explainBans(c *adminapi.Client) bool {
+	query := url.Values{"client": {c.ID}, "user": {c.User}, "address": {c.Address}}
+	maps.DeleteFunc(query, func(_ string, values []string) bool { return values[0] == "" })
+	var page adminapi.Page[adminapi.Ban]
+	if e.Get("/api/v1/bans?"+query.Encode(), &page) != nil {
+		return false // for example, a tenant's key cannot list bans
+	}
+	for _, b := range page.Items {
+		until := "permanently"
+		if b.Expires != "" {
+			until = "until " + e.formatDate(b.Expires)
+		}
+		e.addFinding("The client cannot connect or receive messages, because %s %s is banned %s, by %s.", b.Kind, printable(b.Value), until, printable(b.By))
+	}
+	return len(page.Items) > 0
+}
+
+// explainUnnamedRefusals adds the latest connections that failed before they had a client ID.
+func (e *Explainer) explainUnnamedRefusals() (found bool) {
+	const shown = 5
+	var page adminapi.Page[adminapi.Refusal]
+	if e.Get(e.onNode("/api/v1/refusals?limit=1000"), &page) != nil {
+		return false // for example, a tenant's key cannot list refusals
+	}
+	unnamed := slices.DeleteFunc(page.Items, func(r adminapi.Refusal) bool { return r.Client != "" })
+	if len(unnamed) > 0 {
+		e.addFinding("These connections have failed before their client ID could be read. Whether one was from this client is unknown:")
+	}
+	for _, r := range unnamed[:min(len(unnamed), shown)] {
+		e.addFinding("  %s: %s at %s: %s.", r.Address, r.What, e.formatTime(r.Last), printable(cmp.Or(r.Detail, r.Reason)))
+	}
+	return len(unnamed) > 0
+}
+
+// explainPublish adds a finding if the ACL rules keep the client from publishing to topic. MQTT
+// 3.1.1 cannot tell the client so.
+func (e *Explainer) explainPublish(topic string) {
+	if v, err := e.testPermission(&e.Client.Client, "publish", topic); err == nil && !v.Allowed {
+		e.addFinding("The client is not authorized to publish to %s: %s", printable(topic), v.Why)
+	}
 }
 
 // explainHandshakes adds the failed TLS handshakes from an offline client's last address. They have
@@ -119,7 +169,7 @@ func (e *Explainer) describeMissingSession(name string, refusals []adminapi.Refu
 	}
 	e.describeConnections()
 	e.describeRefusals(refusals)
-	if len(refusals) == 0 && len(e.Connections) == 0 {
+	if len(refusals) == 0 && len(e.Connections) == 0 && (strings.HasPrefix(name, "$") || !e.explainUnnamedRefusals()) {
 		e.addFinding("%s", none)
 	}
 }
@@ -190,7 +240,7 @@ func (e *Explainer) explainMessage(topic string) error {
 	var fitting []adminapi.Subscription
 	err := eachPage(e, "/api/v1/subscriptions", url.Values{"client": {c.ID}, "topic": {topic}}, func(page []adminapi.Subscription) (bool, error) {
 		fitting = append(fitting, page...)
-		return len(fitting) == 0, nil
+		return true, nil
 	})
 	if err != nil {
 		return err
@@ -203,12 +253,18 @@ func (e *Explainer) explainMessage(topic string) error {
 		e.addFinding("Messages on %s do not reach the client because no subscription matches. Its subscriptions: %s", printable(topic), cmp.Or(strings.Join(has, ", "), "none"))
 		return nil
 	}
-	s := fitting[0]
-	err = e.checkReceiveACL(&c.Client, topic)
-	var no deniedError
+	// The client gets the highest QoS of its own subscriptions, whatever a group does.
+	rank := func(s adminapi.Subscription) int {
+		if s.Group != "" {
+			return -1
+		}
+		return s.QoS
+	}
+	s := slices.MaxFunc(fitting, func(a, b adminapi.Subscription) int { return rank(a) - rank(b) })
+	v, err := e.testPermission(&c.Client, "receive", topic)
 	switch {
-	case errors.As(err, &no):
-		e.addFinding("Messages on %s match the subscription %s, but the client is not authorized to receive them: %s", printable(topic), printable(s.Filter), string(no))
+	case err == nil && !v.Allowed:
+		e.addFinding("Messages on %s match the subscription %s, but the client is not authorized to receive them: %s", printable(topic), printable(s.Filter), v.Why)
 		return nil
 	case err != nil:
 		e.addFinding("Could not check whether the client is authorized to receive %s: %v", printable(topic), err)
@@ -218,6 +274,8 @@ func (e *Explainer) explainMessage(topic string) error {
 		e.addFinding("Each message on %s goes to one member of the shared subscription group %s (subscription %s). Another member may receive the message instead of this client.", printable(topic), printable(s.Group), printable(s.Filter))
 	case !c.Connected && s.QoS == 0:
 		e.addFinding("Messages on %s match the QoS 0 subscription %s, so they are dropped while the client is offline.", printable(topic), printable(s.Filter))
+	case !c.Connected:
+		e.addFinding("Messages on %s with QoS 1 or 2 are queued for the client through its subscription %s.", printable(topic), printable(s.Filter))
 	default:
 		e.addFinding("Messages on %s reach the client through its subscription %s, with maximum QoS %d.", printable(topic), printable(s.Filter), s.QoS)
 	}

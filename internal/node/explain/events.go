@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/history"
 	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/internal/protocol/drop"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
@@ -36,6 +37,11 @@ func happenedAfter(e *adminapi.PastEvent, m *adminapi.PastMessage) bool {
 	return c > 0 || c == 0 && (e.Kind == "unsubscribed" || e.Kind == "disconnected")
 }
 
+// isWithin reports whether event e is at most margin away from the publishing of m.
+func isWithin(margin time.Duration, e *adminapi.PastEvent, m *adminapi.PastMessage) bool {
+	return parseAPITime(e.Time).Sub(parseAPITime(m.Time)).Abs() <= margin
+}
+
 // matchingSubscription is a subscription that matches a message's topic, either now or when the
 // message was published.
 type matchingSubscription struct {
@@ -44,15 +50,19 @@ type matchingSubscription struct {
 	// only the first of these events after the message was published, so at most one of them is
 	// set.
 	began, ended string
+	isRacing     bool // it began or ended too close to the message; see evidence.margin
 }
 
 // mergeSubscriptions combines the current subscriptions with the subscription events since m was
 // published. Subscriptions that existed at publish time are sorted first.
-func mergeSubscriptions(m *adminapi.PastMessage, now []adminapi.Subscription, events []adminapi.PastEvent) (list []matchingSubscription) {
-	first := map[[2]string]*adminapi.PastEvent{}
+func mergeSubscriptions(m *adminapi.PastMessage, now []adminapi.Subscription, events []adminapi.PastEvent, margin time.Duration) (list []matchingSubscription) {
+	first, racing := map[[2]string]*adminapi.PastEvent{}, map[[2]string]bool{}
 	for i := range events {
 		e := &events[i]
-		if key := [2]string{e.Client, e.Filter}; e.Filter != "" && first[key] == nil && happenedAfter(e, m) {
+		key, isClose := [2]string{e.Client, e.Filter}, isWithin(margin, e, m)
+		racing[key] = racing[key] || isClose
+		isFirst := first[key] == nil || first[key].Kind == "subscribed" && racing[key]
+		if e.Filter != "" && isFirst && (happenedAfter(e, m) || isClose && e.Kind == "unsubscribed") {
 			first[key] = e
 			if e.Kind == "unsubscribed" {
 				group, _, _, _ := topic.ParseShared(e.Filter) // the node validated the filter
@@ -68,6 +78,11 @@ func mergeSubscriptions(m *adminapi.PastMessage, now []adminapi.Subscription, ev
 			list = append(list, matchingSubscription{Subscription: s, began: e.Time})
 		}
 	}
+	for i := range list {
+		if s := &list[i]; racing[[2]string{s.Client, s.Filter}] {
+			s.isRacing, s.began = true, ""
+		}
+	}
 	slices.SortStableFunc(list, func(a, b matchingSubscription) int {
 		return cmp.Or(cmp.Compare(a.began, b.began), cmp.Compare(a.Client, b.Client))
 	})
@@ -78,24 +93,32 @@ func mergeSubscriptions(m *adminapi.PastMessage, now []adminapi.Subscription, ev
 type clientEventSummary struct {
 	drop       *adminapi.PastEvent // event that records the drop of the message, if any
 	connection *adminapi.PastEvent // first disconnect or reconnect after the message
-	complete   bool                // true if no events are missing
+	isRacing   bool                // the client connected or disconnected too close to the message
+	doubt      string              // see evidence
 }
 
-func summarizeClientEvents(m *adminapi.PastMessage, client string, events []adminapi.PastEvent, whole bool) clientEventSummary {
+func summarizeClientEvents(m *adminapi.PastMessage, client string, events []adminapi.PastEvent, v evidence) clientEventSummary {
 	payload := m.PayloadBase64
 	if m.Payload != nil {
 		payload = []byte(*m.Payload)
 	}
-	r, sum := clientEventSummary{complete: whole}, message.ChecksumOf(payload)
+	r, sum := clientEventSummary{doubt: v.doubt}, message.ChecksumOf(payload)
 	for i := range events {
 		switch e := &events[i]; {
 		case e.Client != client && e.Client != "":
+		case e.Kind == "unrecorded" && e.Why == history.DeniedByACL:
+			if isWithin(history.UnrecordedTime*time.Millisecond+v.margin, e, m) {
+				r.doubt = "the ACL rules denied too many deliveries at that time to record them all"
+			}
 		case e.Kind == "unrecorded":
-			r.complete = false
+			r.doubt = "some events are missing from the history"
 		case e.Kind == "dropped" && e.Checksum == sum && parseAPITime(m.Time).Sub(parseAPITime(e.Time)) <= time.Second:
 			r.drop = cmp.Or(r.drop, e)
-		case (e.Kind == "disconnected" || e.Kind == "resumed") && happenedAfter(e, m):
-			r.connection = cmp.Or(r.connection, e)
+		case e.Kind == "disconnected" || e.Kind == "resumed":
+			r.isRacing = r.isRacing || isWithin(v.margin, e, m)
+			if happenedAfter(e, m) {
+				r.connection = cmp.Or(r.connection, e)
+			}
 		}
 	}
 	return r
@@ -119,10 +142,14 @@ var dropDescriptions = map[string]string{
 // there is no such event.
 func (e *Explainer) recordedOutcome(ces *clientEventSummary, s *matchingSubscription) (outcome, detail string) {
 	switch {
+	case s.began != "" && ces.doubt != "":
+		return unknown, "the client subscribed later, but may also have been subscribed before: " + ces.doubt
 	case s.began != "":
 		return "later", "recorded: the client subscribed later, at " + e.formatTime(s.began)
 	case ces.drop == nil:
 		return "", ""
+	case ces.drop.Why == history.DeniedByACL:
+		return "denied", "recorded: not delivered, because the client was not authorized to receive it at that time"
 	case ces.drop.Why == "unacknowledged" || ces.drop.Why == "rejected":
 		outcome = ces.drop.Why
 	default:
@@ -143,14 +170,14 @@ func dropCause(why string) string {
 // explainNonClientDrops adds a finding for each recorded drop of the message whose destination is
 // not a client, such as a shared subscription group.
 func (e *Explainer) explainNonClientDrops() error {
-	events, whole, err := e.fetchEvents(e.Message, nil)
+	events, _, err := e.fetchEvents(e.Message, nil)
 	seen := map[string]bool{}
 	for _, event := range events {
 		if event.Kind != "dropped" || seen[event.Client] {
 			continue
 		}
 		seen[event.Client] = true
-		if d := summarizeClientEvents(e.Message, event.Client, events, whole).drop; d != nil {
+		if d := summarizeClientEvents(e.Message, event.Client, events, evidence{}).drop; d != nil {
 			e.addFinding("Recorded: the message was dropped for %s at %s: %s.", printable(d.Client), e.formatTime(d.Time), dropCause(d.Why))
 		}
 	}

@@ -28,7 +28,7 @@ type Explanation struct {
 	Connections []adminapi.EndedConnection `json:"connections,omitempty"`
 	Refusals    []adminapi.Refusal         `json:"refusals"`
 	Message     *adminapi.PastMessage      `json:"message,omitempty"`
-	Receivers   []ReceiverOutcome          `json:"receivers,omitempty"`
+	Receivers   []adminapi.ReceiverOutcome `json:"receivers,omitempty"`
 	Missing     []string                   `json:"missing,omitempty"` // nodes that did not respond
 }
 
@@ -45,22 +45,29 @@ type Explainer struct {
 }
 
 // Findings implements admin.Options.Explain.
-func Findings(q *adminapi.ExplainQuery, zone *time.Location, get func(path string, result any) error) ([]string, error) {
+func Findings(q *adminapi.ExplainQuery, zone *time.Location, get func(path string, result any) error) (adminapi.Findings, error) {
 	x, err := (&Explainer{Get: get, Zone: zone}).Explain(q)
-	return x.Findings, err
+	return adminapi.Findings{Findings: x.Findings, Receivers: x.Receivers}, err
 }
 
 // Explain answers q. The result is never nil, but incomplete after an error.
 func (e *Explainer) Explain(q *adminapi.ExplainQuery) (*Explanation, error) {
 	e.node = q.Node
 	_, notAddress := netip.ParseAddr(q.Client)
+	if t, _ := tenant.Split(q.Client); t != "" { // a tenant's client has only that tenant's topics
+		q = new(*q)
+		q.Topic, q.Filter = qualify(t, q.Topic), qualify(t, q.Filter)
+		if q.SelectsMessage() {
+			q.Filter = cmp.Or(q.Filter, t.Filter("#"))
+		}
+	}
 	var err error
 	switch {
 	case q.SelectsMessage():
 		err = e.explainPast(q, q.Client)
 	case q.Client == "":
 		err = admin.Invalid("name a client ID or an IP address, or select a message by its topic, time or payload")
-	case notAddress != nil:
+	case notAddress != nil || e.Get(adminapi.PathOf("/api/v1/clients", q.Client), new(adminapi.Client)) == nil:
 		err = e.explainClient(q.Client, q.Topic)
 	case q.Topic != "":
 		err = admin.Invalid("a TOPIC argument cannot be combined with an IP address; pass a client ID as the first argument")
@@ -93,25 +100,24 @@ func (e *Explainer) Describe(c *adminapi.ClientDetail) ([]string, error) {
 	return e.Findings, nil
 }
 
-// deniedError reports that the ACL rules deny an operation. Its value is the reason.
-type deniedError string
+// qualify returns the global form of a tenant's topic or filter, which may be empty or global.
+func qualify(t tenant.ID, name string) string {
+	if name == "" || t.LocalFilter(name) != name {
+		return name
+	}
+	return t.Filter(name)
+}
 
-func (d deniedError) Error() string { return "denied: " + string(d) }
-
-// checkReceiveACL checks whether the current ACL rules allow c to receive topic. It returns a
-// deniedError if they do not.
-func (e *Explainer) checkReceiveACL(c *adminapi.Client, topic string) error {
+// testPermission tests whether c may now publish to or receive a topic.
+func (e *Explainer) testPermission(c *adminapi.Client, action, topic string) (v adminapi.Verdict, err error) {
 	t, id := tenant.Split(c.ID)
-	query := url.Values{"user": {c.User}, "client": {id}, "listener": {c.Listener}, "tenant": {string(t)}, "receive": {t.LocalFilter(topic)}}
+	query := url.Values{"user": {c.User}, "client": {id}, "listener": {c.Listener}, "tenant": {string(t)}, action: {t.LocalFilter(topic)}}
 	if host, err := netip.ParseAddrPort(c.Address); err == nil {
 		query.Set("address", host.Addr().Unmap().String())
 	}
 	maps.DeleteFunc(query, func(_ string, values []string) bool { return values[0] == "" })
-	var v adminapi.Verdict
-	if err := e.Get("/api/v1/access/test?"+query.Encode(), &v); err != nil || v.Allowed {
-		return err
-	}
-	return deniedError(v.Why)
+	err = e.Get("/api/v1/access/test?"+query.Encode(), &v)
+	return v, err
 }
 
 // eachPage fetches a paginated list, until its end or until visit returns false or an error.

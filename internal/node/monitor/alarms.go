@@ -91,6 +91,7 @@ func (a *alarms) update(p *Sources, s *metrics.Sample, now int64) {
 	a.checkConnectors(p.Connectors.Status(), p.Poller.Clock().Now())
 	a.checkSettings(p.Settings())
 	a.checkCluster(p)
+	a.keepUnverifiable(p, before)
 	for i := range a.active {
 		x := &a.active[i]
 		if x.Since != 0 {
@@ -104,6 +105,22 @@ func (a *alarms) update(p *Sources, s *metrics.Sample, now int64) {
 		}
 	}
 	a.reportChanges(p, before)
+}
+
+// keepUnverifiable keeps the previous alarms about a queue, backlog or connector that has lost its
+// leader. The checks cannot see their cause then, which does not mean that it has gone.
+func (a *alarms) keepUnverifiable(p *Sources, before []Alarm) {
+	for _, old := range before {
+		name := old.Subject
+		if strings.HasPrefix(old.Code, "connector_") {
+			name = connector.QueueOf(name)
+		}
+		q := cmp.Or(p.Store.Queues.Find([]byte(name)), p.Store.Queues.FindBacklog(name))
+		isActive := slices.ContainsFunc(a.active, func(x Alarm) bool { return x.Code == old.Code && x.Subject == old.Subject })
+		if q != nil && !isActive && slices.ContainsFunc(q.Partitions(), (*queues.Partition).LacksLeader) {
+			a.active = append(a.active, old)
+		}
+	}
 }
 
 func (a *alarms) add(code, severity, subject, format string, args ...any) {
