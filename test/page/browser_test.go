@@ -117,8 +117,8 @@ func (t *tab) watch(event any) {
 			fault = "the browser says: " + e.Entry.Text
 		}
 	case *network.EventRequestWillBeSent:
-		// WebSocket connections have separate events.
-		if !strings.HasPrefix(e.Request.URL, t.base+"/") {
+		// WebSocket connections have separate events. The browser's date picker has an inline icon.
+		if !strings.HasPrefix(e.Request.URL, t.base+"/") && !strings.HasPrefix(e.Request.URL, "data:image/svg") {
 			fault = "something is loaded from outside: " + e.Request.URL
 		}
 	}

@@ -8,6 +8,7 @@ import (
 	"io"
 	"log/slog"
 	"net/http"
+	"slices"
 	"testing"
 	"time"
 
@@ -81,6 +82,9 @@ func (s *server) callAPI(method, path, body string) map[string]any {
 	r, err := http.NewRequest(method, s.url+"/api/v1/"+path, bytes.NewReader([]byte(body)))
 	if err != nil {
 		s.t.Fatal(err)
+	}
+	if slices.Contains(s.settings, "admin.token="+adminToken) {
+		r.Header.Set("Authorization", "Bearer "+adminToken)
 	}
 	answer, err := http.DefaultClient.Do(r)
 	if err != nil {

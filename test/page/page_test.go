@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/chromedp/chromedp"
+	"github.com/chromedp/chromedp/kb"
 
 	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
@@ -63,7 +64,10 @@ func TestError(t *testing.T) {
 	p.types("name", "orders")
 	p.presses("Create")
 	p.sees("A queue with this name already exists")
+	p.do(chromedp.KeyEvent(kb.Escape))
+	p.presses("Keep editing")
 	p.presses("Cancel")
+	p.presses("Discard changes")
 	p.goes("/queues/nothing")
 	p.sees("No such queue")
 }
@@ -218,7 +222,7 @@ func TestTryIt(t *testing.T) {
 		for _, qos := range []string{"0", "1", "2"} {
 			evaluate[chromedp.Void](p, `document.querySelectorAll('[name=qos]').forEach((q) => q.value = %q)`, qos)
 			p.presses("Subscribe")
-			p.sees("Subscribed to #: granted QoS " + qos)
+			p.sees("Subscribe to #: granted QoS " + qos)
 			p.types("payload", "version "+version+" qos "+qos)
 			p.presses("Publish")
 			p.sees("greetings/page version " + version + " qos " + qos + " " + qos)
@@ -249,9 +253,11 @@ func TestTopics(t *testing.T) {
 	p.presses("Show")
 	p.sees("/hall/lamp", "is on")
 	p.presses("Clear…")
-	p.types("typed", "clear")
 	p.presses("Clear")
-	p.sees("1 retained messages cleared", "No retained messages under this topic level")
+	p.sees("deletes 1 retained message")
+	p.types("typed", "apply")
+	p.presses("Clear")
+	p.sees("1 retained message cleared", "No retained messages under this topic level")
 	p.presses("all")
 	p.misses("(empty) /")
 	p.sees("garden /")

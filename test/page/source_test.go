@@ -18,9 +18,16 @@ func packages(t *testing.T) {
 	need.NodeModules(t, "js")
 }
 
-// The dashboard's sources pass type checking, including their use of libraries.
+// The dashboard's sources pass type checking, including their use of libraries and of the API. The
+// API's types are generated from a node's description.
 func TestTypes(t *testing.T) {
+	s := start(t)
 	packages(t)
+	need.NodeModules(t, "../clients/js") // the generator needs an older TypeScript
+	generate := exec.Command("../clients/js/node_modules/.bin/openapi-typescript", s.url+"/api/v1/openapi.json", "-o", "js/node_modules/.cache/millrace-api.d.ts")
+	if out, err := generate.CombinedOutput(); err != nil {
+		t.Fatalf("%v\n%s", err, out)
+	}
 	if out, err := exec.Command("node", "js/node_modules/typescript/bin/tsc", "-p", sources+"/src").CombinedOutput(); err != nil {
 		t.Errorf("%v\n%s", err, out)
 	}

@@ -90,7 +90,7 @@ func TestPlot(t *testing.T) {
 	p.clicks(fmt.Sprintf(`button:has([datetime="%s"])`, at))
 	p.sees("tank level 40", "tank pump.on 0")
 	got := p.copies("Copy messages as CSV")
-	if !strings.HasPrefix(got, "time,topic,client,payload,ts,level,pump.on\n"+at+",tank,admin/") || !strings.HasSuffix(got, `,"{""level"": 47}",,47,`+"\n") {
+	if !strings.HasPrefix(got, "time,topic,client,payload,encoding,ts,level,pump.on\n"+at+",tank,admin/") || !strings.HasSuffix(got, `,"{""level"": 47}",text,,47,`+"\n") {
 		t.Errorf("copied:\n%s", got)
 	}
 	// Check that the canvas contains the second series color, which is orange in both color
@@ -115,7 +115,7 @@ func TestCompare(t *testing.T) {
 	p.sees("door open open", "note no data =1+1 new", "level +0.2")
 	p.clicks("[name=differing]")
 	p.misses("door")
-	if got := strings.Split(p.copies("Copy as CSV"), "\n"); len(got) != 4 || got[1] != "note,,,"+last+",'=1+1" {
+	if got := strings.Split(p.copies("Copy as CSV"), "\n"); len(got) != 4 || got[1] != "note,,,,"+last+",'=1+1,text" {
 		t.Errorf("copied: %q", got)
 	}
 	p.presses("Compare")

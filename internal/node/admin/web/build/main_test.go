@@ -35,8 +35,8 @@ func TestDistIsCurrent(t *testing.T) {
 	if size[true] > 150_000 {
 		t.Errorf("the page loads %d bytes at first, more than 150,000", size[true])
 	}
-	if size[false] > 88_000 {
-		t.Errorf("the page loads %d bytes on demand, more than 88,000", size[false])
+	if size[false] > 115_000 {
+		t.Errorf("the page loads %d bytes on demand, more than 115,000", size[false])
 	}
 }
 

@@ -1,5 +1,5 @@
 // The list of active alarms.
-import { callApi } from './client'
+import { callApi, type Schema } from './client'
 import { useData } from './data'
 import { useHasRole } from './me'
 import type { Overview } from './overview'
@@ -7,14 +7,7 @@ import { ReasonText } from './refusals'
 import { href } from './route'
 import { ActionButton, Time } from './ui'
 
-export interface Alarm {
-  code: string
-  severity: 'critical' | 'warning'
-  subject?: string
-  text: string
-  since: string
-  nodes?: string[]
-}
+export type Alarm = Schema<'Alarm'>
 
 const queueAlarm = /queue|members|letters|messages/
 const clientAlarm = /client/
@@ -23,11 +16,12 @@ const clientAlarm = /client/
 export function alarmLink(a: Pick<Alarm, 'code' | 'subject'>): string | undefined {
   if (a.code.startsWith('connector_') && a.subject) return href(['connectors', a.subject])
   if (a.code.startsWith('config_') || a.code === 'restart_required') return href(['settings'], { history: 'true' })
+  if (a.subject?.startsWith('$share/') && a.code === 'dead_letters') return href(['groups', a.subject.replace(/^(\$share\/[^/]*?)(\$dlq)?\//, '$1$$dlq/')])
   if (a.subject?.startsWith('$share/') && !clientAlarm.test(a.code)) return href(['groups'], { search: a.subject! })
   if (a.subject?.startsWith('$') && a.code === 'messages_lost') return href(['explain'])
   if (queueAlarm.test(a.code)) return href(['queues', a.subject!, ...(a.code === 'dead_letters' ? ['letters'] : [])])
   if (clientAlarm.test(a.code)) return a.subject ? href(['clients', a.subject]) : href(['explain'])
-  if (['node_down', 'node_lagging', 'no_quorum', 'standby_behind'].includes(a.code) || (a.code === 'disk_full' && a.subject)) return href(['cluster'])
+  if (['node_down', 'node_lagging', 'link_slow', 'no_quorum', 'too_few_nodes', 'standby_behind'].includes(a.code) || (a.code === 'disk_full' && a.subject)) return href(['cluster'])
   return undefined
 }
 

@@ -3,8 +3,6 @@ import { type ComponentChildren, render } from 'preact'
 import { useEffect, useRef, useState } from 'preact/hooks'
 import { callApi, dismissUnconfirmed, hasToken, signOut } from './client'
 import { Clients } from './clients'
-import { ClusterView } from './cluster'
-import { Connectors, ConnectorView } from './connectors'
 import { useData, useLink } from './data'
 import { shortTime } from './format'
 import { Login } from './login'
@@ -19,6 +17,9 @@ import { TenantFilter } from './tenancy'
 import { Announcements, Head } from './ui'
 
 const ClientView = onDemand(undefined, async () => (await import('./one-client')).ClientView)
+const ClusterView = onDemand(undefined, async () => (await import('./cluster')).ClusterView)
+const Connectors = onDemand(undefined, async () => (await import('./connectors')).Connectors)
+const ConnectorView = onDemand(undefined, async () => (await import('./connectors')).ConnectorView)
 const Topics = onDemand('Topics', async () => (await import('./topics')).Topics, (route) => <TenantFilter path={route.path} />)
 const Configuration = onDemand('Configuration', async () => (await import('./configuration')).Configuration)
 const Access = onDemand(undefined, async () => (await import('./access')).Access)
@@ -40,7 +41,7 @@ const pages: Record<string, [string, (route: Route) => ComponentChildren]> = {
   topics: ['Topics', (route) => <Topics route={route} />],
   tenants: ['Tenants', (route) => (route.path[1] ? <TenantView route={route} key={route.path[1]} /> : <Tenants route={route} />)],
   access: ['Access control', (route) => <Access route={route} />],
-  cluster: ['Cluster', () => <ClusterView />],
+  cluster: ['Cluster', (route) => <ClusterView route={route} />],
   settings: ['Configuration', (route) => <Configuration route={route} />],
   try: ['Test client', (route) => <TryIt route={route} />],
   explain: ['Diagnostics', (route) => (route.path[1] ? <TraceView route={route} key={route.path[1]} /> : <Explain route={route} />)],
@@ -69,6 +70,7 @@ function App() {
     first.current = false
   }, [route.path.join('/')])
   if (link.loginReason !== undefined) return <Login why={link.loginReason} />
+  if (me?.tenant || me?.role === 'user' || me?.role === 'provisioner') return <LimitedKey me={me} />
   return (
     <div class="frame">
       <header class="side">
@@ -83,8 +85,8 @@ function App() {
           <button type="button" class="narrow menu" aria-expanded={menuOpen} onClick={() => setMenuOpen(!menuOpen)}>Menu</button>
         </div>
       </header>
-      <main>
-        {link.lost && <p class="lost" role="alert">The node has been unreachable since {shortTime(link.lost)}. The data shown may be out of date. Reconnecting automatically.</p>}
+      <main class={link.lost && 'stale'}>
+        {link.lost && <p class="lost" role="alert">The node has been unreachable since {shortTime(link.lost)}. The data shown is out of date. Reconnecting automatically.</p>}
         {link.unconfirmed && (
           <p class="trouble" role="alert">
             Your change was not confirmed by {link.unconfirmed} and may not be in effect there yet. <button type="button" onClick={dismissUnconfirmed}>Dismiss</button>
@@ -95,6 +97,16 @@ function App() {
       </main>
       <Announcements />
     </div>
+  )
+}
+
+function LimitedKey({ me }: { me: Me }) {
+  return (
+    <main class="login">
+      <h1>Millrace</h1>
+      <p>This key works only with the API, because it is limited to {me.tenant ? `the tenant ${me.tenant}` : `the role ${me.role}`}. The dashboard needs a viewer, operator or admin for all tenants.</p>
+      <button type="button" onClick={() => void logOut(me)}>Sign out</button>
+    </main>
   )
 }
 

@@ -1,5 +1,5 @@
 // The clients with the highest message rates.
-import { pathOf, withQuery } from './client'
+import { clientPath, type Schema, withQuery } from './client'
 import { useData, useList } from './data'
 import { byteRate, rate } from './format'
 import { nodeOf } from './nodes'
@@ -8,13 +8,7 @@ import { type Route, selectedTenant } from './route'
 import { ClientLink, rootOf } from './tenancy'
 import { ErrorMessage, PartialNote, Table } from './ui'
 
-interface Busy {
-  name: string
-  messages_in: number
-  messages_out: number
-  bytes_in: number
-  bytes_out: number
-}
+type Busy = Schema<'Busy'>
 
 const shown = 10
 
@@ -42,6 +36,6 @@ export function Busiest({ route }: { route: Route }) {
 }
 
 function Throttled({ id }: { id: string }) {
-  const { data } = useData<{ throttled?: string }>(pathOf('clients', id), 10)
+  const { data } = useData<{ throttled?: string }>(clientPath('clients', id), 10)
   return data?.throttled ? <small class="mark warn" title={data.throttled}>throttled</small> : null
 }

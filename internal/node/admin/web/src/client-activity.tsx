@@ -1,28 +1,22 @@
 // The activity of one client: its recent connections, its traffic and the messages that it published.
 import { useMemo, useState } from 'preact/hooks'
 import { Chart, rangeOf, RangeTabs } from './chart'
-import { callApi, type Page, pathOf, withQuery } from './client'
+import { callApi, clientPath, type Page, type Schema, withQuery } from './client'
 import { type Client, hasSession } from './clients'
 import { useData } from './data'
 import { brief, byteRate, bytes, count, duration, rate } from './format'
-import type { PastMessage } from './past'
+import { type PastMessage, timeOf } from './past'
 import { summary } from './payload'
 import { href, type Route } from './route'
 import { localName, rootOf, splitName } from './tenancy'
 import { ActionButton, ErrorMessage, Loading, Section, Table, Time } from './ui'
 
-interface Connection {
-  since?: string
-  until?: string
-  reason?: string
-  address?: string
-  node?: string
-}
+type Connection = Partial<Schema<'EndedConnection'>>
 
 const none = <span class="zero">–</span>
 
 export function Connections({ id, current: c }: { id: string; current?: Client }) {
-  const { data, failure } = useData<Page<Connection>>(pathOf('clients', id, 'connections'), 5)
+  const { data, failure } = useData<Page<Connection>>(clientPath('clients', id, 'connections'), 5)
   const rows = data && [...data.items]
   if (c?.connected) rows?.unshift(c)
   // A node that crashed or restarted has lost its list, but the client's record has the last disconnect.
@@ -62,10 +56,10 @@ export function Traffic({ id, route, connected, until }: { id: string; route: Ro
   const { data, failure } = useData<Page<PastMessage>>(withQuery('history/messages', query)) // not polled, because the node scans the whole range
   const chart = useMemo(() => {
     if (!data?.items.length) return undefined
-    const start = data.next ? Date.parse(data.items.at(-1)!.time) / 1000 : end / 1000 - range
+    const start = data.next ? timeOf(data.items.at(-1)!) / 1000 : end / 1000 - range
     const step = Math.max(0.001, (end / 1000 - start) / bins), messages = Array<number>(bins).fill(0), sizes = [...messages]
     for (const m of data.items) {
-      const bin = Math.max(0, Math.min(bins - 1, Math.floor((Date.parse(m.time) / 1000 - start) / step)))
+      const bin = Math.max(0, Math.min(bins - 1, Math.floor((timeOf(m) / 1000 - start) / step)))
       messages[bin] += 60 / step
       sizes[bin] += sizeOf(m) * 60 / step
     }

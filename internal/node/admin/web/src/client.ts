@@ -1,8 +1,17 @@
 // The admin API client (docs/reference/admin-api.md): requests, authentication and connection status. Paths are relative to the dashboard URL,
 // so the dashboard works behind a reverse proxy under any path prefix.
+import type { components } from 'millrace-api'
+
+/** The description allows null for every list. The node omits an optional list, and sends the others even if they are empty. */
+type WithoutNull<T> = T extends object ? { [K in keyof T]: WithoutNull<Exclude<T[K], null>> } : T
+
+/** A type of the API's OpenAPI description. */
+export type Schema<Name extends keyof components['schemas']> = WithoutNull<components['schemas'][Name]>
 
 /** An error from a failed API request. The status is 0 if there was no HTTP response. */
 export class Failure extends Error {
+  shownFrom?: Date // time of the older data that the view still shows
+
   constructor(message: string, readonly status: number, readonly code = '') {
     super(message)
   }
@@ -67,18 +76,22 @@ export function completeSignOn(): string {
 
 export const hasToken = () => token() !== null
 
+/** Returns the time limit of a request in seconds. Every view polls the overview, which thus detects a frozen node. The other limits exceed the node's own. */
+const timeLimit = (method: string, path: string) => (method !== 'GET' ? 135 : path.startsWith('overview') ? 7 : 35)
+
 async function request(method: string, path: string, body: unknown, signal?: AbortSignal): Promise<Response> {
   const headers: Record<string, string> = {}
   const given = token()
   if (given) headers.Authorization = 'Bearer ' + given
   if (body !== undefined) headers['Content-Type'] = 'application/json'
+  const timeout = AbortSignal.timeout(1000 * timeLimit(method, path))
   let r: Response
   try {
-    r = await fetch('api/v1/' + path, { method, headers, signal, body: body === undefined ? undefined : JSON.stringify(body), cache: 'no-store' })
+    r = await fetch('api/v1/' + path, { method, headers, signal: signal ? AbortSignal.any([signal, timeout]) : timeout, body: body === undefined ? undefined : JSON.stringify(body), cache: 'no-store' })
   } catch (e) {
     if (signal?.aborted) throw e
     setLink({ ...link, lost: link.lost ?? new Date() })
-    throw new Failure('The node is unreachable.', 0, 'lost')
+    throw new Failure(timeout.aborted ? 'The node does not respond.' : 'The node is unreachable.', 0, method === 'GET' ? 'lost' : 'unknown')
   }
   setLink({ ...link, lost: undefined, unconfirmed: r.headers.get('Millrace-Unconfirmed-Nodes') ?? link.unconfirmed })
   if (r.ok) return r
@@ -101,13 +114,13 @@ export async function callApi<T>(method: string, path: string, body?: unknown, s
 
 /** Fetches pages until it has the wanted number of items or the list ends. A short page is not necessarily the last page. */
 export async function collect<T>(path: string, want: number, signal?: AbortSignal): Promise<Page<T>> {
-  const cursor = /^queues\/[^/]+\/messages/.test(path) ? 'offset' : 'after'
+  const cursor = /^(queues\/[^/]+|shared-groups)\/messages/.test(path) ? 'offset' : 'after'
   const items: T[] = []
   for (;;) {
     const page = await callApi<Page<T>>('GET', path, undefined, signal)
     items.push(...page.items)
     if (!page.next || items.length >= want) return { items, next: page.next, missing: page.missing }
-    path = withQuery(path, { [cursor]: page.next, limit: want - items.length })
+    path = withQuery(path, { [cursor]: page.next, limit: Math.min(1000, want - items.length) })
   }
 }
 
@@ -125,3 +138,6 @@ export function withQuery(path: string, set: Record<string, string | number | un
 
 /** Joins URL-encoded segments into a path. */
 export const pathOf = (...segments: (string | number)[]) => segments.map((s) => encodeURIComponent(s)).join('/')
+
+/** Like pathOf, for a path with a client ID. A browser would remove the segments . and .., so they get the prefix that the API ignores. */
+export const clientPath = (...segments: string[]) => pathOf(...segments.map((s) => (/^\.\.?$/.test(s) ? '\0' + s : s)))

@@ -1,8 +1,8 @@
 // The list of connected clients and offline sessions, with server-side search.
 import { useState } from 'preact/hooks'
 import { Busiest } from './busiest'
-import { pathOf, withQuery } from './client'
-import { useData, useList } from './data'
+import { pathOf, type Schema, withQuery } from './client'
+import { refresh, useData, useList } from './data'
 import { count } from './format'
 import { NodeFilter, nodeOf } from './nodes'
 import { countCell, Pagination } from './queues'
@@ -10,26 +10,7 @@ import { href, type Route, selectedTenant } from './route'
 import { ClientLink, globalTopic, rootOf, TenantFilter } from './tenancy'
 import { ErrorMessage, Field, Head, Input, PartialNote, Table, Tabs, text, Time } from './ui'
 
-export interface Client {
-  id: string
-  connected: boolean
-  user?: string
-  address?: string // of the current or last connection
-  listener?: string
-  node?: string
-  protocol?: string
-  keep_alive: number
-  since?: string // time of the connect or, if the client is offline, of the disconnect
-  reason?: string
-  certificate_issuer?: string
-  certificate_expires?: string
-  session_expiry: number
-  ends?: string
-  subscriptions: number
-  in_flight: number
-  waiting: number
-  waiting_bytes: number
-}
+export type Client = Schema<'ClientSummary'>
 
 export const hasSession = (c: Client) => c.connected || c.session_expiry > 0
 
@@ -86,6 +67,7 @@ function ClientList({ route }: { route: Route }) {
           e.preventDefault()
           const form = new FormData(e.currentTarget)
           location.hash = href(['clients'], { node: keep.node, ...Object.fromEntries([...form.keys()].map((name) => [name, text(form, name)])) })
+          refresh()
         }}
       >
         <div class="filters">
@@ -106,7 +88,7 @@ function ClientList({ route }: { route: Route }) {
             label="Clients" rows={data?.items} id={(c) => c.id}
             columns={[
               { head: 'Client ID', cell: (c) => <ClientLink id={c.id} /> },
-              { head: 'Username', wide: true, cell: (c) => c.user || <span class="zero">–</span> },
+              { head: 'Username', wide: true, cell: (c) => (c.user && <span class="name">{c.user}</span>) || <span class="zero">–</span> },
               { head: 'Address', wide: true, cell: (c) => <span class="mono whole">{c.address}</span> },
               ...(data?.items[0]?.node ? [{ head: 'Session node', wide: true, cell: (c: Client) => c.node }] : []),
               { head: 'Status', cell: (c) => <>{c.connected ? 'connected' : <span class="warn">offline</span>}{c.since && <> since <Time at={c.since} /></>}{c.reason && <> <small class="whole">{c.reason}</small></>}</> },

@@ -1,49 +1,16 @@
 // The cluster's nodes, as seen by the node that serves the dashboard.
-import { callApi, pathOf, withQuery } from './client'
+import { callApi, pathOf, type Schema, withQuery } from './client'
 import { useData } from './data'
-import { count, wait } from './format'
+import { Damage, DialogButton } from './dialog'
+import { count, plural, wait } from './format'
 import { useHasRole } from './me'
 import { countCell } from './queues'
-import { ActionButton, DialogButton, ErrorMessage, Field, Head, Table, text } from './ui'
+import { ActionButton, ErrorMessage, Field, Head, Table, text } from './ui'
 
-interface Cluster {
-  id: string
-  node: number
-  replication_factor: number
-  groups_without_quorum: number
-  fault_tolerance?: { nodes: number; zones: number; limited_by: string }
-  fault_tolerance_error?: string
-  nodes: Node[]
-  standbys?: Standby[]
-}
-
-interface Standby {
-  name: string
-  up: boolean
-  lag_seconds?: number
-  disk_full?: boolean
-}
-
-interface Node {
-  number: number
-  name: string
-  address: string
-  up: boolean
-  replicas: number
-  leads: number
-  zone?: string
-  drained?: boolean
-  disk_low?: boolean
-  lagging?: boolean
-  out_of_sync: number
-  lag_ms: number
-  round_trip_ms: number
-}
-
-interface Moves {
-  leaderships: number
-  replicas: number
-}
+type Cluster = Schema<'Cluster'>
+type Standby = Schema<'ClusterStandby'>
+type Node = Schema<'ClusterNode'>
+type Moves = Schema<'PendingMoves'>
 
 const nameOf = (n: Node) => n.name || String(n.number)
 const hasZones = (c: Cluster) => c.nodes.some((n) => n.zone)
@@ -98,7 +65,7 @@ export function ClusterView() {
             { head: 'Lag', num: true, wide: true, cell: (n) => countCell(n.lag_ms, wait) },
             { head: 'Round-trip time', num: true, wide: true, cell: (n) => countCell(n.round_trip_ms, wait) },
             { head: 'Address', wide: true, cell: (n) => <span class="mono address">{n.address}</span> },
-            ...(hasRole('admin') ? [{ head: 'Actions', cell: (n: Node) => <NodeActions n={n} all={data!.nodes} here={n.number === data!.node} /> }] : []),
+            ...(hasRole('admin') ? [{ head: 'Actions', cell: (n: Node) => <NodeActions n={n} cluster={data!} /> }] : []),
           ]}
         />
       )}
@@ -136,19 +103,27 @@ function Standbys({ list }: { list: Standby[] }) {
   )
 }
 
-function NodeActions({ n, all, here }: { n: Node; all: Node[]; here: boolean }) {
+function NodeActions({ n, cluster }: { n: Node; cluster: Cluster }) {
+  const all = cluster.nodes, here = n.number === cluster.node
+  const tolerance = (nodes: number) => (Math.min(cluster.replication_factor, nodes) - 1) >> 1
+  const left = tolerance(all.length - 1)
   const name = nameOf(n), path = pathOf('cluster', 'nodes', n.number)
   return (
     <div class="actions">
       {n.drained
         ? <ActionButton label="Undrain" run={async () => { await callApi('DELETE', path + '/drain'); return `Node ${name} undrained. It can lead partitions again.` }} />
-        : <ActionButton label="Drain" run={async () => { await callApi('PUT', path + '/drain'); return `Draining node ${name}. Partition leadership is moving to other nodes.` }} />}
+        : (
+          <DialogButton label="Drain…" title={`Drain node ${name}`} verb="Drain node" run={async () => { await callApi('PUT', path + '/drain'); return `Draining node ${name}. Partition leadership is moving to other nodes.` }}>
+            <p>Moves {plural(n.leads, 'leadership')} to the other nodes, and gives this node no new replicas. Its clients stay connected.</p>
+          </DialogButton>
+        )}
       {!here && (
         <DialogButton
           label="Remove…" title={`Remove node ${name}`} verb="Remove node" typed={name} danger
           run={async (form) => { await callApi('DELETE', withQuery(path, { heir: text(form, 'heir') })); return `Node ${name} removed from the cluster.` }}
         >
           <p>Use this to decommission a node or to remove a permanently failed node. Removal completes when its replicas have moved to other nodes.</p>
+          {left < tolerance(all.length) && <Damage text={`with ${plural(all.length - 1, 'node')} left, the cluster tolerates ${left ? 'only ' + plural(left, 'node failure') : 'no further node failure'}`} />}
           <Field label="Move replicas to"><select name="heir"><option value="">all other nodes</option>{all.filter((o) => o !== n).map((o) => <option key={o.number} value={o.number}>{nameOf(o)}</option>)}</select></Field>
         </DialogButton>
       )}

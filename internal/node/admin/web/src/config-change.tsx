@@ -1,60 +1,16 @@
 // The dialogs that change the cluster settings. Each change is previewed before it is applied.
 import type { ComponentChildren } from 'preact'
-import { useEffect, useRef, useState } from 'preact/hooks'
-import { callApi, type Failure, type Page } from './client'
+import { useState } from 'preact/hooks'
+import { callApi, type Page, type Schema } from './client'
 import { useData } from './data'
-import { Dialog, Field, Input, PartialNote, text } from './ui'
+import { Damage, Dialog, type DialogProps, EditorButton, useVisible } from './dialog'
+import { Field, Input, PartialNote, text } from './ui'
 
-export interface Change {
-  key: string
-  action: 'add' | 'change' | 'remove'
-  old?: string
-  new?: string
-  restart?: boolean
-  lines?: string[]
-}
-
-export interface Setting {
-  key: string
-  values: Record<string, string>
-  items?: string[]
-  differs: boolean
-  changed: boolean
-  default?: string
-  scope: 'cluster' | 'node'
-  read_only: boolean
-}
-
-export interface Description {
-  key: string // a * stands for the name of an entry
-  kind: string
-  choices?: string[]
-  accepted: string
-  default?: string
-  text: string
-  label?: string
-  help: string
-  example?: string
-  common?: boolean
-}
-
-export interface Request {
-  set?: Record<string, string>
-  lists?: Record<string, string[]>
-  unset?: string[]
-  rollback?: number
-}
-
-interface Result {
-  previous: number
-  version: number
-  changes: Change[]
-  losses?: string[]
-  risks?: string[]
-  warnings?: string[]
-  missing?: string[]
-  nodes?: { node: string; restart_required?: string[]; error?: string }[]
-}
+export type Change = Schema<'Change'>
+export type Setting = Schema<'Setting'>
+export type Description = Schema<'Description'>
+export type Request = Schema<'ConfigChange'>
+type Result = Schema<'ConfigResult'>
 
 export const useDescriptions = () => useData<Page<Description>>('config/schema').data?.items ?? []
 
@@ -66,39 +22,37 @@ export function findDescription(all: Description[], key: string) {
 }
 
 export function Changes({ list }: { list: Change[] }) {
-  const describe = (c: Change) => (c.action === 'change' ? `${c.old ?? '(unset)'} → ${c.new ?? '(unset)'}` : c.action === 'add' ? c.new ?? 'added' : 'removed')
+  const describe = (c: Change) => (c.action === 'change' && c.old === c.new ? `${c.new?.includes('<hidden>') ? 'the hidden part' : 'the content'} of ${c.new} changes` : c.action === 'change' ? `${c.old ?? '(unset)'} → ${c.new ?? '(unset)'}` : c.action === 'add' ? c.new ?? 'added' : 'removed')
   return <ul class="changes">{list.map((c) => <li key={c.key}><span class="mono">{c.key}: {describe(c)}</span>{c.restart && <small class="warn"> needs a restart</small>}{c.lines?.map((line, i) => <div key={i} class="mono quiet">{line}</div>)}</li>)}</ul>
 }
 
-type ChangeProps = { label: string; title: string; main?: boolean; danger?: boolean; request: (form: FormData) => Request; children?: ComponentChildren }
+export type Settings = Schema<'Settings'>
 
-/** A button that opens a form for a change. The first submit previews it, and the second applies it. */
-export function ChangeButton({ label, main, danger, ...dialog }: ChangeProps) {
-  const [open, setOpen] = useState(false)
-  return (
-    <>
-      <button type="button" class={main ? 'main' : danger ? 'destructive' : undefined} onClick={() => setOpen(true)}>{label}</button>
-      {open && <ChangeDialog {...dialog} closed={() => setOpen(false)} />}
-    </>
-  )
+/** A button that loads the current cluster settings, and opens a ChangeDialog for them. */
+export function ChangeButton({ children, ...button }: { label: string; main?: boolean; danger?: boolean; children: (settings: Settings, closed: () => void) => ComponentChildren }) {
+  const lines = ({ items, version }: Settings) => [`version ${version}`, ...items.filter((s) => s.changed && s.scope === 'cluster').map((s) => `${s.key}: ${Object.values(s.values)[0]}`)]
+  return <EditorButton {...button} load={() => callApi<Settings>('GET', 'config')} lines={lines}>{children}</EditorButton>
 }
 
-/** The dialog of ChangeButton. An input event or a new revision discards the preview. The other properties are those of Dialog. */
-export function ChangeDialog({ request, revision, children, ...dialog }: Pick<ChangeProps, 'title' | 'request' | 'children'> & {
-  closed: () => void; revision?: string; wide?: boolean; actions?: ComponentChildren; explain?: (failure: Failure) => ComponentChildren
+/**
+ * A form for a change of the given version of the settings. The first submit previews it, and the second applies it.
+ * An input event or a new revision discards the preview. The other properties are those of Dialog.
+ */
+export function ChangeDialog({ version, request, applied, revision, children, ...dialog }: Pick<DialogProps, 'title' | 'children' | 'wide' | 'actions' | 'explain'> & {
+  version: number; request: (form: FormData) => Request; closed: () => void; applied?: () => void; revision?: string
 }) {
   const [previewed, setPreviewed] = useState<{ result?: Result; revision?: string }>({})
   const preview = previewed.revision === revision ? previewed.result : undefined
   const setPreview = (result?: Result) => setPreviewed({ result, revision })
-  const summary = useRef<HTMLDivElement>(null)
-  useEffect(() => { summary.current?.scrollIntoView({ block: 'nearest' }) }, [preview])
+  const summary = useVisible<HTMLDivElement>(preview)
   const run = async (form: FormData) => {
     if (!preview) {
-      setPreview(await callApi<Result>('POST', 'config', { ...request(form), dry_run: true }))
+      setPreview(await callApi<Result>('POST', 'config', { ...request(form), version, dry_run: true }))
       return undefined
     }
-    const change = { ...request(form), version: preview.previous, confirm: !!preview.losses, confirm_risks: true, comment: text(form, 'comment') }
+    const change = { ...request(form), version, confirm: !!preview.losses, confirm_risks: true, comment: text(form, 'comment') }
     const result = await callApi<Result>('POST', 'config', change).finally(() => setPreview(undefined))
+    applied?.()
     const failed = result.nodes?.find((n) => n.error)
     if (failed) return `Version ${result.version} is not in effect on ${failed.node}: ${failed.error}`
     return result.version === result.previous ? 'No changes to apply.' : `Version ${result.version} applied.`
@@ -109,8 +63,8 @@ export function ChangeDialog({ request, revision, children, ...dialog }: Pick<Ch
       {preview && (
         <div ref={summary} class="stack" role="status">
           {preview.changes.length > 0 ? <Changes list={preview.changes} /> : <p>No setting changes.</p>}
-          {preview.losses?.map((loss) => <p key={loss} class="trouble">This change {loss}.</p>)}
-          {preview.risks && <p class="warn">This change {preview.risks.join(', and ')}.</p>}
+          {preview.losses?.map((loss) => <Damage key={loss} text={`the change ${loss}`} />)}
+          {preview.risks && <p class="warn">This {preview.risks.join(', and ')}.</p>}
           {preview.warnings?.map((warning) => <p key={warning} class="warn">{warning}.</p>)}
           <PartialNote missing={preview.missing} />
           <Field label="Note for the history"><Input name="comment" maxLength={200} /></Field>

@@ -1,30 +1,19 @@
 // The settings in effect on each node, the history of the cluster settings, and the reload of the nodes' files.
 import { useState } from 'preact/hooks'
-import { callApi, type Page } from './client'
-import { type Change, ChangeButton, Changes, type Description, findDescription, type Setting, SettingHelp, useDescriptions } from './config-change'
+import { callApi, type Page, type Schema } from './client'
+import { ChangeButton, ChangeDialog, Changes, type Description, findDescription, type Setting, SettingHelp, type Settings, useDescriptions } from './config-change'
 import { useData } from './data'
 import { plural } from './format'
 import { useHasRole } from './me'
 import { href, type Route, setQuery } from './route'
 import { ActionButton, ErrorMessage, Field, Input, Loading, PartialNote, Table, Tabs, text, Time } from './ui'
 
-interface Version {
-  version: number
-  time: string
-  author: string
-  comment?: string
-  changes: Change[]
-}
-
-interface Reloaded {
-  status: string
-  nodes: { node: string; applied?: string[]; restart_required?: string[]; unapplied?: string[]; invalid?: string; unavailable?: Record<string, string>; error?: string }[]
-  missing?: string[]
-}
+type Version = Schema<'ConfigVersion'>
+type Reloaded = Schema<'Reloaded'>
 
 export function Configuration({ route }: { route: Route }) {
   const hasRole = useHasRole()
-  const { data, failure } = useData<{ nodes: string[]; items: Setting[]; missing?: string[] }>(hasRole('admin') ? 'config' : undefined, 10)
+  const { data, failure } = useData<Settings>(hasRole('admin') ? 'config' : undefined, 10)
   const [reloaded, setReloaded] = useState<Reloaded>()
   const reload = async () => {
     const result = await callApi<Reloaded>('POST', 'reload?all=true')
@@ -88,13 +77,13 @@ function SettingRow({ s, nodes, isCommon }: { s: DescribedSetting; nodes: string
           : value && value !== '[]' ? value : <span class="quiet">not set</span>}
         {s.default && s.default !== '[]' && <small> default {s.default}</small>}
       </div>
-      {s.read_only ? <small>{s.scope === 'node' ? 'node setting' : 'set by the file'}</small> : <EditButton s={s} />}
+      {s.read_only ? <small>{s.scope === 'node' ? 'node setting' : 'set by the file'}</small> : <ChangeButton label="Edit…">{({ items, version }, closed) => <SettingDialog s={{ ...(items.find((x) => x.key === s.key) ?? s), d: s.d }} version={version} closed={closed} />}</ChangeButton>}
     </li>
   )
 }
 
-/** The button that changes one setting. An empty value stands for the default. */
-function EditButton({ s }: { s: DescribedSetting }) {
+/** The form that changes one setting. An empty value stands for the default. */
+function SettingDialog({ s, ...dialog }: { s: DescribedSetting; version: number; closed: () => void }) {
   const { key, d } = s
   const current = Object.values(s.values)[0], old = s.changed ? current : ''
   const choices = d?.kind === 'true|false' ? ['true', 'false'] : d?.choices
@@ -104,7 +93,7 @@ function EditButton({ s }: { s: DescribedSetting }) {
     return value === old ? {} : value ? { set: { [key]: value } } : { unset: [key] }
   }
   return (
-    <ChangeButton label="Edit…" title={`Edit ${key}`} request={request}>
+    <ChangeDialog {...dialog} title={`Edit ${key}`} request={request}>
       <Field label={d?.label ?? 'Value'} hint={d && <SettingHelp d={d} />}>
         {choices
           ? <select name="value"><option value="">Default{usual && ` (${usual})`}</option>{choices.map((c) => <option key={c} selected={c === old}>{c}</option>)}</select>
@@ -112,21 +101,25 @@ function EditButton({ s }: { s: DescribedSetting }) {
       </Field>
       {!choices && <small>Leave the value empty to use the default.</small>}
       {d && <details><summary>Reference</summary><p>{d.text} Accepted: {d.accepted}.</p></details>}
-    </ChangeButton>
+    </ChangeDialog>
   )
 }
 
 function History() {
   const { data, failure } = useData<Page<Version>>('config/history', 10)
   const restore = (v: Version) => v === data!.items[0] ? 'current' : (
-    <ChangeButton label="Roll back…" title={`Roll back to version ${v.version}`} request={() => ({ rollback: v.version })}>
-      <p>Makes a new version with the settings, password file and ACL rules of this one.</p>
+    <ChangeButton label="Roll back…">
+      {({ version }, closed) => (
+        <ChangeDialog title={`Roll back to version ${v.version}`} version={version} request={() => ({ rollback: v.version })} closed={closed}>
+          <p>Makes a new version with the settings, password file and ACL rules of this one.</p>
+        </ChangeDialog>
+      )}
     </ChangeButton>
   )
   if (failure && !data) return <ErrorMessage failure={failure} />
   return (
     <Table
-      label="History" rows={data?.items} id={(v) => v.version} empty="The settings have never been changed."
+      log label="History" rows={data?.items} id={(v) => v.version} empty="The settings have never been changed."
       columns={[
         { head: 'Version', cell: (v) => <><b>{v.version}</b> <Time at={v.time} /><br /><small>{v.author}{v.comment && `: ${v.comment}`}</small></> },
         { head: 'Changes', cell: (v) => <Changes list={v.changes} /> },

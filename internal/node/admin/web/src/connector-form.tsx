@@ -1,25 +1,15 @@
 // The form that adds or edits a connector. Its fields come from the configuration schema.
-import { useEffect, useLayoutEffect, useRef, useState } from 'preact/hooks'
-import { callApi, Failure, type Page, pathOf } from './client'
-import { ChangeButton, ChangeDialog, type Description, type Request, type Setting, SettingHelp } from './config-change'
+import { useLayoutEffect, useRef, useState } from 'preact/hooks'
+import { callApi, Failure, type Page, pathOf, type Schema } from './client'
+import { ChangeButton, ChangeDialog, type Request, type Setting, SettingHelp, type Settings } from './config-change'
 import { useData } from './data'
+import { Conflict, Dialog, useVisible } from './dialog'
 import { sentence } from './format'
-import { Dialog, Field, Input } from './ui'
+import { href } from './route'
+import { Field, Input } from './ui'
 
-interface FormField extends Description {
-  essential?: boolean
-  separator?: string
-  parts?: [string, string]
-}
-
-interface Form {
-  name: string
-  label: string
-  help: string
-  schemes: string[]
-  fixed?: Record<string, string>
-  fields: FormField[]
-}
+type FormField = Schema<'FormField'>
+type Form = Schema<'ConnectorForm'>
 
 /** An item of a list: its two parts, or its whole text. */
 type Row = string[]
@@ -30,6 +20,8 @@ type Values = Record<string, string | Row[]>
 type Stored = Record<string, Setting | undefined>
 
 const valueOf = (s?: Setting) => (s?.changed ? Object.values(s.values)[0] : '')
+
+const schemeOf = (url: string) => url.split('://')[0].toLowerCase()
 
 const isMapping = (item: string) => /^\{.*\bfrom"?:/.test(item)
 
@@ -44,7 +36,7 @@ const emptyRow = (f: FormField): Row => (f.separator ? ['', ''] : [''])
 /** Returns a field's value as the API takes it, without empty rows. */
 function encode(f: FormField, value: string | Row[]): string | string[] {
   if (typeof value === 'string') return value.trim()
-  return value.map((row) => row.map((part) => part.trim())).filter((row) => row.some(Boolean)).map((row) => (row[1] ? row.join(f.separator) : row[0]))
+  return value.map((row) => row.map((part) => part.trim())).filter((row) => row.some(Boolean)).map((row) => (row[1] ? [row[0].replace(/:$/, ''), row[1]].join(f.separator) : row[0]))
 }
 
 function initialValues(form: Form, stored?: Stored): Values {
@@ -70,36 +62,39 @@ function requestOf(form: Form, prefix: string, values: Values, stored?: Stored):
 /** The buttons that edit or remove the named connector, whose address is to. Without a name, the button that adds one. */
 export function ConnectorButtons({ name, to = '' }: { name?: string; to?: string }) {
   const forms = useData<Page<Form>>('config/connector-forms').data?.items
-  const settings = useData<Page<Setting>>('config').data?.items
-  const [open, setOpen] = useState(false)
-  const [chosen, choose] = useState<Form>()
-  if (!forms || !settings) return null
-  const closed = () => { setOpen(false); choose(undefined) }
-  if (!name) {
-    const exists = (name: string) => settings.some((s) => s.key === `connectors.${name}.url`)
-    return (
-      <>
-        <button type="button" class="main" onClick={() => setOpen(true)}>New connector</button>
-        {chosen ? <ConnectorDialog form={chosen} exists={exists} back={() => choose(undefined)} closed={closed} /> : open && <KindDialog forms={forms} choose={choose} closed={closed} />}
-      </>
-    )
-  }
+  const current = useData<Settings>(name && 'config').data
+  if (!forms) return null
+  if (!name) return <ChangeButton label="New connector" main>{(settings, closed) => <NewConnector forms={forms} settings={settings} closed={closed} />}</ChangeButton>
   const prefix = `connectors.${name}.`
-  const own = settings.filter((s) => s.key.startsWith(prefix))
-  const stored: Stored = Object.fromEntries(own.map((s) => [s.key.slice(prefix.length), s]))
-  const scheme = (valueOf(stored.url).includes('://') ? valueOf(stored.url) : to).split('://')[0].toLowerCase() // the URL may be a reference
-  const form = stored.url && forms.findLast((f) => f.schemes.includes(scheme) && (!f.fixed?.format || f.fixed.format === valueOf(stored.format)))
+  const storedIn = ({ items }: Settings): Stored => Object.fromEntries(items.filter((s) => s.key.startsWith(prefix)).map((s) => [s.key.slice(prefix.length), s]))
+  const formOf = (stored: Stored) => {
+    const scheme = schemeOf(valueOf(stored.url).includes('://') ? valueOf(stored.url) : to) // the URL may be a reference
+    return stored.url && forms.findLast((f) => f.schemes.includes(scheme) && (!f.fixed?.format || f.fixed.format === valueOf(stored.format)))
+  }
+  const edit = (settings: Settings, closed: () => void) => {
+    const stored = storedIn(settings), form = formOf(stored)
+    if (!form) return <Dialog title={`Edit connector ${name}`} closed={closed}><p>This connector no longer exists.</p></Dialog>
+    // Pause and Resume do not change the setting, so its field would disagree with the connector's state.
+    return <ConnectorDialog form={{ ...form, fields: form.fields.filter((f) => f.key !== 'paused' || stored.paused?.changed) }} existing={name} stored={stored} version={settings.version} closed={closed} />
+  }
+  const remove = ({ version }: Settings, closed: () => void) => (
+    <ChangeDialog title={`Remove connector ${name}`} version={version} request={() => ({ unset: ['connectors.' + name] })} closed={closed} applied={() => { location.hash = href(['connectors']) }}>
+      <p>The connector stops, and its queue stops capturing messages. The backlog stays in the queue.</p>
+    </ChangeDialog>
+  )
+  const stored = current && storedIn(current)
   return (
     <>
-      {form && <button type="button" onClick={() => setOpen(true)}>Edit…</button>}
-      {form && open && <ConnectorDialog form={form} existing={name} stored={stored} closed={closed} />}
-      {!own.some((s) => s.read_only) && (
-        <ChangeButton label="Remove…" title={`Remove connector ${name}`} danger request={() => ({ unset: ['connectors.' + name] })}>
-          <p>The connector stops, and its queue stops capturing messages. The backlog stays in the queue.</p>
-        </ChangeButton>
-      )}
+      {stored && formOf(stored) && <ChangeButton label="Edit…">{edit}</ChangeButton>}
+      {stored && !Object.values(stored).some((s) => s?.read_only) && <ChangeButton label="Remove…" danger>{remove}</ChangeButton>}
     </>
   )
+}
+
+function NewConnector({ forms, settings, closed }: { forms: Form[]; settings: Settings; closed: () => void }) {
+  const [chosen, choose] = useState<Form>()
+  const exists = (name: string) => settings.items.some((s) => s.key === `connectors.${name}.url`)
+  return chosen ? <ConnectorDialog form={chosen} exists={exists} version={settings.version} back={() => choose(undefined)} closed={closed} /> : <KindDialog forms={forms} choose={choose} closed={closed} />
 }
 
 function KindDialog({ forms, choose, closed }: { forms: Form[]; choose: (form: Form) => void; closed: () => void }) {
@@ -110,16 +105,11 @@ function KindDialog({ forms, choose, closed }: { forms: Form[]; choose: (form: F
   )
 }
 
-interface TestResult {
-  succeeded: boolean
-  text: string
-  node?: string
-}
+type TestResult = Schema<'DraftResult'>
 
-function ConnectorDialog({ form, existing, exists, back, closed, ...props }: {
-  form: Form; existing?: string; stored?: Stored; exists?: (name: string) => boolean; back?: () => void; closed: () => void
+function ConnectorDialog({ form, existing, stored, version, exists, back, closed }: {
+  form: Form; existing?: string; stored?: Stored; version: number; exists?: (name: string) => boolean; back?: () => void; closed: () => void
 }) {
-  const [stored] = useState(props.stored) // a change by another admin must not count as an edit
   const [submitted, setSubmitted] = useState<string>()
   const [name, setName] = useState(existing ?? '')
   const [values, setValues] = useState(() => initialValues(form, stored))
@@ -129,13 +119,15 @@ function ConnectorDialog({ form, existing, exists, back, closed, ...props }: {
   const draft = JSON.stringify(change)
   const request = () => {
     if (exists?.(name)) throw new Failure(`A connector named ${name} already exists. Choose another name.`, 409)
+    const url = change.set?.[prefix + 'url']
+    if (url?.includes('://') && !form.schemes.includes(schemeOf(url))) throw new Failure(`This kind of connector needs a URL that starts with ${form.schemes.map((s) => s + '://').join(' or ')}`, 400)
     return change
   }
   const runTest = async (e: MouseEvent) => {
     if (!(e.currentTarget as HTMLButtonElement).form!.reportValidity()) return
     setTest({ draft })
     setSubmitted(undefined)
-    const send = async () => callApi<TestResult>('POST', pathOf('connectors', name, 'try-draft'), { ...request(), confirm_risks: true })
+    const send = async () => callApi<TestResult>('POST', pathOf('connectors', name, 'try-draft'), { ...request(), version, confirm_risks: true })
     const outcome = await send().catch((failure: Failure) => failure)
     setTest((latest) => (latest?.draft === draft ? { draft, outcome } : latest))
   }
@@ -144,14 +136,15 @@ function ConnectorDialog({ form, existing, exists, back, closed, ...props }: {
   const advanced = form.fields.filter((f) => !f.essential)
   const changed = advanced.filter((f) => encode(f, values[f.key]).length > 0).length
   const redirectsSecrets = change.set?.[prefix + 'url'] && ['password_file', 'secret_file', 'headers', 'header_files'].some((key) => stored?.[key]?.changed && values[key]?.length)
-  const explain = (failure: Failure) => <Problems text={failure.message} prefix={prefix} form={form} />
+  const explain = (failure: Failure) => (failure.code === 'conflict' ? <Conflict failure={failure} /> : <Problems text={failure.message} prefix={prefix} form={form} />)
+  const isEmpty = !name && JSON.stringify(values) === JSON.stringify(initialValues(form))
   return (
     <ChangeDialog
-      title={existing ? `Edit connector ${existing}` : `New connector: ${form.label}`} wide revision={draft} closed={closed}
+      title={existing ? `Edit connector ${existing}` : `New connector: ${form.label}`} wide version={version} revision={draft} closed={closed}
       request={() => { setSubmitted(draft); return request() }} explain={(failure) => submitted === draft && explain(failure)}
       actions={<button type="button" disabled={current && !current.outcome} onClick={(e) => void runTest(e)}>Test connection</button>}
     >
-      <p class="quiet">{form.help} {back && <button type="button" class="link" onClick={back}>Change kind</button>}</p>
+      <p class="quiet">{form.help} {back && isEmpty && <button type="button" class="link" onClick={back}>Change kind</button>}</p>
       {!existing && (
         <Field label="Name" hint="Lowercase letters, digits, - and _.">
           <Input name="connector" required autofocus pattern="[a-z0-9_\-]{1,64}" placeholder="cloud" value={name} onInput={(e) => setName(e.currentTarget.value)} />
@@ -168,19 +161,12 @@ function ConnectorDialog({ form, existing, exists, back, closed, ...props }: {
   )
 }
 
-/** Returns a ref for an element that scrolls into view whenever the given value changes. */
-function useVisible<E extends HTMLElement>(value: unknown) {
-  const ref = useRef<E>(null)
-  useEffect(() => { ref.current?.scrollIntoView({ block: 'nearest' }) }, [value])
-  return ref
-}
-
 function TestOutcome({ result }: { result?: TestResult }) {
   const ref = useVisible<HTMLParagraphElement>(result)
   if (!result) return <p ref={ref} class="outcome" role="status">Connecting…</p>
   return (
     <p ref={ref} class={result.succeeded ? 'outcome passed' : 'outcome failed'} role="status">
-      <b>Connection test {result.succeeded ? 'succeeded' : 'failed'}{result.node && ` on node ${result.node}`}.</b> {/^[a-z]+ /.test(result.text) ? sentence(result.text) : result.text}
+      <b>Connection test {result.succeeded ? 'succeeded' : 'failed'}{result.node && ` on node ${result.node}`}.</b> {sentence(result.text)}
     </p>
   )
 }
@@ -214,7 +200,7 @@ const fileNote = "Set by the node's configuration file. Change it there."
 
 function ConnectorField({ f, value, fromFile, set }: { f: FormField; value: string | Row[]; fromFile?: boolean; set: (value: string | Row[]) => void }) {
   if (typeof value !== 'string') return <Rows f={f} rows={value} disabled={fromFile} set={set} />
-  const hint = fromFile ? fileNote : value.includes('<hidden>') ? 'The secret part is hidden. To change the URL, enter all of it.' : <SettingHelp d={f} />
+  const hint = fromFile ? fileNote : value.includes('<hidden>') ? `The secret part is hidden. To change the URL, enter all of it${value.includes('<hidden>@') ? ', with USER:PASSWORD in place of <hidden>' : ''}.` : <SettingHelp d={f} />
   const shown = value || (f.default ?? '')
   const pick = (choice: string) => set(choice === f.default ? '' : choice)
   if (f.kind === 'true|false') {

@@ -1,14 +1,15 @@
 // Connectors, which exchange messages with remote brokers and endpoints.
 import { useEffect, useState } from 'preact/hooks'
-import { callApi, pathOf, withQuery } from './client'
+import { callApi, pathOf, type Schema, withQuery } from './client'
 import { useData, useList } from './data'
-import { count, duration } from './format'
+import { DialogButton } from './dialog'
+import { count, duration, plural } from './format'
 import { useHasRole } from './me'
 import { Preview } from './preview'
 import { QueueCharts } from './queue'
 import { countCell } from './queues'
 import { href, type Route } from './route'
-import { ActionButton, Age, DialogButton, ErrorMessage, Figure, Figures, Head, Section, Table, Time } from './ui'
+import { ActionButton, Age, ErrorMessage, Figure, Figures, Head, Section, Table, Time } from './ui'
 
 /** The buttons that add, edit and remove a connector. Only an admin needs their code. */
 function ConnectorButtons(props: { name?: string; to?: string }) {
@@ -17,31 +18,7 @@ function ConnectorButtons(props: { name?: string; to?: string }) {
   return loaded ? <loaded.ConnectorButtons {...props} /> : null
 }
 
-interface Connector {
-  name: string
-  to: string
-  state: string
-  nodes: string[]
-  error?: string
-  waiting: number
-  oldest?: string
-  room_seconds?: number
-  set_aside: number
-  dropped: number
-  sent: number
-  filtered: number
-  received: number
-}
-
-interface Connection {
-  node: string
-  direction: string
-  partition: number
-  up: boolean
-  since: string
-  error?: string
-  retries: number
-}
+type Connector = Schema<'ConnectorState'>
 
 const queueOf = (name: string) => 'connector.' + name
 
@@ -88,7 +65,7 @@ export function ConnectorView({ route }: { route: Route }) {
   const name = route.path[1]
   const hasRole = useHasRole()
   const path = pathOf('connectors', name)
-  const { data: c, failure } = useData<Connector & { connections: Connection[]; out?: string[]; out_yaml?: string; in?: string[] }>(path, 2)
+  const { data: c, failure } = useData<Schema<'ConnectorDetail'>>(path, 2)
   return (
     <>
       <Head title={name} trail={['Connectors', href(['connectors'])]}>{c && hasRole('operator') && <Actions c={c} path={path} />}{c && hasRole('admin') && <ConnectorButtons name={name} to={c.to} />}</Head>
@@ -139,7 +116,7 @@ function Actions({ c, path }: { c: Connector; path: string }) {
       {c.state === 'paused'
         ? <ActionButton label="Resume" run={async () => { await callApi('POST', queue + '/resume'); return `Connector ${c.name} resumed.` }} />
         : <ActionButton label="Pause" run={async () => { await callApi('POST', queue + '/pause'); return `Connector ${c.name} paused.` }} />}
-      <DialogButton label="Send retained…" title="Send retained messages" verb="Send" run={async () => `${count((await callApi<{ messages: number }>('POST', path + '/sync')).messages)} retained messages sent.`}>
+      <DialogButton label="Send retained…" title="Send retained messages" verb="Send" run={async () => `${plural((await callApi<{ messages: number }>('POST', path + '/sync')).messages, 'retained message')} sent.`}>
         <p>Resends retained messages to the remote endpoint. Use this if the endpoint has lost them.</p>
       </DialogButton>
     </>

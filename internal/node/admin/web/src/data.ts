@@ -40,6 +40,7 @@ class Source<T> {
       if (request.signal.aborted) return
       this.failure = e instanceof Failure ? e : new Failure(String(e), 0)
       if (this.failure.status === 404) this.value = undefined
+      if (this.value !== undefined) this.failure.shownFrom = new Date(this.loaded)
     }
     this.request = undefined
     for (const f of [...this.watchers.keys()]) f()

@@ -1,12 +1,10 @@
 // What uses the disk of each node.
-import { withQuery } from './client'
+import { type Schema, withQuery } from './client'
 import { useData } from './data'
 import { bytes } from './format'
 import { ErrorMessage, Section, Table } from './ui'
 
-interface DiskUsage {
-  nodes: { node: string; items: { kind: string; name?: string; bytes: number; command?: string }[] }[]
-}
+type DiskUsage = Schema<'DiskUsage'>
 
 const kinds: Record<string, string> = {
   queue: 'Queue',

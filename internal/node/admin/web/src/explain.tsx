@@ -1,40 +1,17 @@
 // Diagnostics: explanations, recent client errors, and time-limited traces of the broker's decisions.
 import { useEffect, useState } from 'preact/hooks'
-import { callApi, Failure, pathOf, withQuery } from './client'
+import { callApi, Failure, pathOf, type Schema, withQuery } from './client'
 import { refresh, useData, useList } from './data'
 import { count } from './format'
 import { useHasRole } from './me'
 import { NodeFilter, nodeOf } from './nodes'
 import { type Refusal, Refusals } from './refusals'
 import { href, type Route, setQuery } from './route'
-import { ClientLink } from './tenancy'
-import { ActionButton, ErrorMessage, Field, Head, Input, Loading, PartialNote, Section, Table, text, Time } from './ui'
+import { ClientLink, globalClient, globalTopic, TenantFilter } from './tenancy'
+import { ActionButton, ErrorMessage, Field, Head, Input, Loading, PartialNote, Section, Table, text, Time, useAction } from './ui'
 
-interface Trace {
-  id: number
-  client?: string
-  topic?: string
-  address?: string
-  ends: string
-  ended: boolean
-  records: number
-  lost: number
-}
-
-interface Decision {
-  seq: number
-  time: string
-  event: string
-  client?: string
-  address?: string
-  topic?: string
-  qos: number
-  packet_id?: number
-  code: number
-  reason?: string
-  detail?: string
-  node?: string
-}
+type Trace = Schema<'Trace'>
+type Decision = Schema<'TraceRecord'>
 
 const subject = (t: Trace) => (t.client ? `client ${t.client}` : t.topic ? `topic ${t.topic}` : `address ${t.address}`)
 
@@ -44,7 +21,7 @@ export function Explain({ route }: { route: Route }) {
   const { data: traces, failure: traceFailure } = useList<Trace>('traces', 100, 3)
   return (
     <>
-      <Head title="Diagnostics"><NodeFilter route={route} /></Head>
+      <Head title="Diagnostics"><TenantFilter path={['explain']} keep={Object.fromEntries(route.query)} /><NodeFilter route={route} /></Head>
       <PartialNote missing={refusals?.missing} />
       <Section title="Explain" note="why a client was refused or disconnected, or what happened to a message">
         <Question route={route} />
@@ -77,10 +54,12 @@ function Question({ route }: { route: Route }) {
   const names = ['about', 'on', 'containing', 'at']
   const [client, filter, payload, at] = names.map((name) => route.query.get(name) ?? '')
   const isAsked = Boolean(client || filter || payload || at)
-  const time = Date.parse(at.includes('-') ? at.replace(' ', 'T') : `${new Date().toDateString()} ${at}`)
+  const time = at && Date.parse(at.includes('-') ? at.replace(' ', 'T') : `${new Date().toDateString()} ${at}`)
+  const invalid = at && !time ? new Failure(`${at} is not a valid time`, 400) : undefined
   // Without a time or a payload, a client and a topic ask whether the next message would arrive.
-  const subject = client && !payload && !at ? { topic: filter } : { filter, payload, at: at && time ? new Date(time).toISOString() : at }
-  const { data, failure } = useData<{ findings: string[] }>(isAsked ? withQuery('explain', { client, ...subject, node: nodeOf(route), utc_offset: -new Date().getTimezoneOffset() }) : undefined)
+  const subject = client && !payload && !at ? { topic: globalTopic(filter) } : { filter: globalTopic(filter || '#'), payload, at: time ? new Date(time).toISOString() : undefined }
+  const query = { client: globalClient(client), ...subject, node: nodeOf(route), utc_offset: -new Date().getTimezoneOffset() }
+  const { data, failure = invalid } = useData<Schema<'Findings'>>(isAsked && !invalid ? withQuery('explain', query) : undefined)
   return (
     <>
       <form
@@ -108,25 +87,25 @@ const kinds: [string, string, string][] = [['client', 'Client ID', 'sensor-7'], 
 
 function StartTrace({ route }: { route: Route }) {
   const [kind, choose] = useState(kinds.find(([name]) => route.query.has(name)) ?? kinds[0])
-  const [failure, setFailure] = useState<Failure>()
+  const { busy, failure, act } = useAction()
   return (
     <form
       class="filters"
-      onSubmit={async (e) => {
+      onSubmit={(e) => {
         e.preventDefault()
-        const form = new FormData(e.currentTarget)
-        try {
-          const t = await callApi<Trace>('POST', 'traces', { [kind[0]]: text(form, 'subject'), lasting: text(form, 'lasting'), node: nodeOf(route) })
+        const form = new FormData(e.currentTarget), given = text(form, 'subject')
+        const target = kind[0] === 'client' ? globalClient(given) : kind[0] === 'topic' ? globalTopic(given) : given
+        void act(async () => {
+          const t = await callApi<Trace>('POST', 'traces', { [kind[0]]: target, lasting: text(form, 'lasting'), node: nodeOf(route) })
           location.hash = href(['explain', t.id])
-        } catch (e) {
-          setFailure(e as Failure)
-        }
+          return ''
+        })
       }}
     >
       <Field label="Trace by"><select name="kind" onChange={(e) => choose(kinds[e.currentTarget.selectedIndex])}>{kinds.map((k) => <option key={k[0]} selected={k === kind}>{k[0]}</option>)}</select></Field>
       <Field label={kind[1]}><Input name="subject" required placeholder={kind[2]} defaultValue={route.query.get(kind[0]) ?? ''} /></Field>
       <Field label="Duration"><select name="lasting"><option value="1m">1 minute</option><option value="5m" selected>5 minutes</option><option value="1h">1 hour</option></select></Field>
-      <button>Start trace</button>
+      <button disabled={busy}>Start trace</button>
       <ErrorMessage failure={failure} />
     </form>
   )
@@ -134,11 +113,7 @@ function StartTrace({ route }: { route: Route }) {
 
 const maxEvents = 500 // maximum number of events shown
 
-interface Decisions {
-  items: Decision[]
-  cursor: string
-  ended: boolean
-}
+type Decisions = Schema<'TraceRecords'>
 
 /** Long-polls the events of a trace and returns them newest first. */
 function useDecisions(id: string): { list: Decision[]; failure?: Failure } {

@@ -40,13 +40,15 @@ export function duration(seconds: number): string {
 
 const clock = new Intl.DateTimeFormat('en-GB', { hour: '2-digit', minute: '2-digit', second: '2-digit' })
 const day = new Intl.DateTimeFormat('en-GB', { day: 'numeric', month: 'short', hour: '2-digit', minute: '2-digit' })
+const date = new Intl.DateTimeFormat('en-GB', { dateStyle: 'medium', timeStyle: 'short' })
 const full = new Intl.DateTimeFormat('en-GB', { dateStyle: 'full', timeStyle: 'long' })
 
-export const shortTime = (t: Date) => (t.toDateString() === new Date().toDateString() ? clock : day).format(t)
+export const shortTime = (t: Date) => (t.toDateString() === new Date().toDateString() ? clock : t.getFullYear() === new Date().getFullYear() ? day : date).format(t)
+export const fullDate = (t: Date) => date.format(t)
 export const fullTime = (t: Date) => full.format(t)
 
-/** Capitalizes an API message and adds a final period if it has none. */
-export const sentence = (s: string) => s.charAt(0).toUpperCase() + s.slice(1) + (/[.!?]$/.test(s) ? '' : '.')
+/** Capitalizes an API message, unless it starts with a name such as rules.yaml or n3, and adds a final period if it has none. */
+export const sentence = (s: string) => s.replace(/^[a-z](?=[a-z]*,? )/, (first) => first.toUpperCase()) + (/[.!?]$/.test(s) ? '' : '.')
 
 /** Formats a count with its noun, such as "1 message" or "2 messages". */
 export const plural = (n: number, noun: string) => `${count(n)} ${noun}${n === 1 ? '' : 's'}`

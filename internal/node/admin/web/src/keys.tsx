@@ -1,30 +1,29 @@
 // Named API keys for the admin API.
 import { useState } from 'preact/hooks'
-import { callApi, pathOf } from './client'
-import { useList } from './data'
-import { DialogButton, ErrorMessage, Field, Input, Table, text, Time } from './ui'
+import { callApi, pathOf, type Schema } from './client'
+import { useData, useList } from './data'
+import { Damage, DialogButton } from './dialog'
+import { fullDate } from './format'
+import type { Me } from './me'
+import { ErrorMessage, Field, Input, Table, text, Time } from './ui'
 
-interface Key {
-  name: string
-  role: string
-  tenant?: string
-  by: string
-  created: string
-  expires?: string
-  token?: string
-}
+type Key = Schema<'APIKey'>
 
 export function Keys() {
   const { data, failure } = useList<Key>('keys?limit=1000', 1000, 5)
-  const [created, setCreated] = useState<Key>()
+  const [created, setCreated] = useState<Key[]>([])
+  const { data: me } = useData<Me>('me')
   const create = async (form: FormData) => {
-    const key = await callApi<Key>('POST', pathOf('keys', text(form, 'name')), { role: text(form, 'role'), tenant: text(form, 'tenant') || undefined, duration: text(form, 'duration') })
-    setCreated(key)
+    const groups = text(form, 'groups') ? text(form, 'groups').split(',').map((s) => s.trim()) : undefined
+    const scope = { role: text(form, 'role'), user: text(form, 'user') || undefined, groups, tenant: text(form, 'tenant') || undefined }
+    const key = await callApi<Key>('POST', pathOf('keys', text(form, 'name')), { ...scope, duration: text(form, 'duration') })
+    setCreated((old) => [...old, key])
     return `API key ${key.name} created.`
   }
   const revoke = (k: Key) => (
-    <DialogButton label="Revoke…" title={`Revoke API key ${k.name}`} verb="Revoke key" typed={k.name} danger run={async () => { await callApi('DELETE', pathOf('keys', k.name)); setCreated(undefined); return `API key ${k.name} revoked.` }}>
+    <DialogButton label="Revoke…" title={`Revoke API key ${k.name}`} verb="Revoke key" typed={k.name} danger run={async () => { await callApi('DELETE', pathOf('keys', k.name)); setCreated((old) => old.filter((x) => x.name !== k.name)); return `API key ${k.name} revoked.` }}>
       <p>Programs that use this key lose their access immediately.</p>
+      {me?.name === `key ${k.name}` && <Damage text="the change locks you out: you are signed in with this key" />}
     </DialogButton>
   )
   return (
@@ -32,25 +31,36 @@ export function Keys() {
       <div class="actions bar">
         <DialogButton label="New API key" title="New API key" verb="Create" run={create}>
           <Field label="Name"><Input name="name" required /></Field>
-          <Field label="Role"><select name="role">{['viewer', 'operator', 'admin'].map((role) => <option key={role}>{role}</option>)}</select></Field>
+          <RoleFields />
           <Field label="Tenant" hint="Leave empty for a key that has access to all tenants."><Input name="tenant" /></Field>
           <Field label="Lifetime" hint="For example 90d. Leave empty for a key that does not expire."><Input name="duration" defaultValue="90d" /></Field>
         </DialogButton>
       </div>
-      {created && <p class="verdict" role="status">Copy the token of {created.name} now. It cannot be shown again: <code>{created.token}</code></p>}
+      {created.map((k) => <p class="verdict" role="status" key={k.name}>Copy the token of {k.name} now. It cannot be shown again: <code>{k.token}</code></p>)}
       <ErrorMessage failure={failure} />
       {(data || !failure) && (
         <Table
           label="API keys" rows={data?.items} id={(k) => k.name} empty="No API keys."
           columns={[
             { head: 'Name', cell: (k) => k.name },
-            { head: 'Role', cell: (k) => (k.tenant ? `${k.role} of ${k.tenant}` : k.role) },
+            { head: 'Role', cell: (k) => [k.role, k.user, k.groups?.join(', '), k.tenant && `of ${k.tenant}`].filter(Boolean).join(' ') },
             { head: 'Created', wide: true, cell: (k) => <><Time at={k.created} /> <small>by {k.by}</small></> },
-            { head: 'Expires', cell: (k) => (k.expires ? <Time at={k.expires} /> : 'never') },
+            { head: 'Expires', cell: (k) => (k.expires ? <><span class="whole">{fullDate(new Date(k.expires))}</span> {Date.parse(k.expires) < Date.now() && <small class="mark bad">expired</small>}</> : 'never') },
             { head: 'Actions', cell: revoke },
           ]}
         />
       )}
+    </>
+  )
+}
+
+function RoleFields() {
+  const [role, setRole] = useState('viewer')
+  return (
+    <>
+      <Field label="Role"><select name="role" onChange={(e) => setRole(e.currentTarget.value)}>{['viewer', 'operator', 'admin', 'user', 'provisioner'].map((role) => <option key={role}>{role}</option>)}</select></Field>
+      {role === 'user' && <Field label="User" hint="The key publishes and reads with the permissions of this user."><Input name="user" required /></Field>}
+      {role === 'provisioner' && <Field label="Groups" hint="The key manages only the users of these groups. Separate with commas."><Input name="groups" /></Field>}
     </>
   )
 }

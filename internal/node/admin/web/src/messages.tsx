@@ -1,33 +1,16 @@
 // Queue messages: browse without consuming, publish, and redrive dead letters.
-import { useEffect, useRef, useState } from 'preact/hooks'
-import { callApi, pathOf } from './client'
+import { useState } from 'preact/hooks'
+import { callApi, pathOf, type Schema } from './client'
 import { useData, useList } from './data'
+import { DialogButton } from './dialog'
 import { count, plural } from './format'
 import { useHasRole } from './me'
 import { type Queue } from './queues'
 import { href, type Route, setQuery } from './route'
-import { DialogButton, ErrorMessage, Field, Input, Table, text, Time } from './ui'
+import { ErrorMessage, Field, Input, Table, text, Time } from './ui'
 
-export interface Properties {
-  content_type?: string
-  message_expiry?: number
-  response_topic?: string
-  user?: { key: string; value: string }[]
-}
-
-interface Message {
-  partition: number
-  offset: number
-  time: string
-  levels: string
-  captured?: boolean
-  settled?: boolean
-  expires?: string
-  not_before?: string
-  payload?: string
-  payload_base64?: string
-  properties?: Properties
-}
+export type Properties = Schema<'Properties'>
+export type Message = Schema<'Message'>
 
 /** Shows a payload as text, or as hex if it is binary. Long payloads are truncated. */
 export function Payload({ m }: { m: { payload?: string; payload_base64?: string } }) {
@@ -94,7 +77,7 @@ const reasons: Record<string, string> = {
 const causes: Record<string, string> = { disconnected: 'lost its connection', lease_expired: 'did not respond in time' }
 
 /** Says why a message was dead-lettered, and which consumer had it last. */
-function FailureCell({ m }: { m: Message }) {
+export function FailureCell({ m }: { m: Message }) {
   const reason = property(m, 'dlq-reason'), consumer = property(m, 'dlq-consumer'), cause = property(m, 'dlq-cause')
   return <>{reasons[reason] ?? reason}{consumer && <><br /><small><b>{consumer}</b> {causes[cause] ?? (cause && `returned ${cause}`)}</small></>}</>
 }
@@ -107,27 +90,24 @@ export function DeadLetters({ name, total, route }: { name: string; total: numbe
   const offset = route.query.get('offset') ?? '0'
   const { data: q } = useData<Queue>(total ? pathOf('queues', dead) : undefined)
   const { data, failure } = useList<Message>(total ? `${pathOf('queues', dead, 'messages')}?limit=50&partition=${partition}&offset=${offset}` : undefined, 50, 5)
-  const [chosen, choose] = useState<ReadonlySet<string>>(new Set())
-  const [progress, setProgress] = useState('')
-  const dialogOpen = useRef(false)
+  const [chosen, choose] = useState<ReadonlyMap<string, Message>>(new Map()) // on all pages
   const place = (m: Message) => `${m.partition}:${m.offset}`
-  const toggle = (id: string) => choose((old) => { const next = new Set(old); if (!next.delete(id)) next.add(id); return next })
+  const toggle = (m: Message) => choose((old) => { const next = new Map(old); return next.delete(place(m)) ? next : next.set(place(m), m) })
   if (total === 0) return <div class="empty">No dead letters. A message is dead-lettered when a consumer rejects it or when it reaches the <code>max_deliveries</code> limit.</div>
   const letters = (data?.items ?? []).filter((m) => !m.settled)
-  const selected = letters.filter((m) => chosen.has(place(m)))
+  const selected = [...chosen.values()]
   return (
     <div class="letters">
       {hasRole('operator') && (
         <div class="actions bar">
-          <DialogButton label={selected.length ? `Redrive ${selected.length} selected…` : 'Redrive all…'} title={`Redrive ${selected.length ? plural(selected.length, 'dead letter') : 'all dead letters'} to ${name}`} verb="Redrive" main run={async () => { try { return await redrive(dead, selected, total, (text) => { setProgress(text); return dialogOpen.current }) } finally { choose(new Set()); setProgress('') } }}>
+          <DialogButton label={selected.length ? `Redrive ${selected.length} selected…` : 'Redrive all…'} title={`Redrive ${selected.length ? plural(selected.length, 'dead letter') : 'all dead letters'} to ${name}`} verb="Redrive" main run={(_, { report }) => redrive(dead, selected, total, report).finally(() => choose(new Map()))}>
             <p>Each message is redelivered to the consumer group that failed to process it. If processing fails again, the message is dead-lettered again.</p>
-            <RedriveProgress text={progress} open={dialogOpen} />
           </DialogButton>
           <DialogButton
             label="Discard selected…" title={`Discard ${plural(selected.length, 'dead letter')}`} verb="Discard" danger disabled={selected.length === 0}
             run={async () => {
               const r = await callApi<{ dropped: number }>('POST', pathOf('queues', dead, 'discard'), { letters: selected.map(({ partition, offset }) => ({ partition, offset })) })
-              choose(new Set())
+              choose(new Map())
               return `${plural(r.dropped, 'dead letter')} discarded.`
             }}
           >
@@ -140,7 +120,7 @@ export function DeadLetters({ name, total, route }: { name: string; total: numbe
       <Table
         log label="Dead letters" rows={data && letters} id={place}
         columns={[
-          ...(hasRole('operator') ? [{ head: 'Select', cell: (m: Message) => <input type="checkbox" aria-label={`Select offset ${m.offset}`} checked={chosen.has(place(m))} onChange={() => toggle(place(m))} /> }] : []),
+          ...(hasRole('operator') ? [{ head: 'Select', cell: (m: Message) => <input type="checkbox" aria-label={`Select offset ${m.offset}`} checked={chosen.has(place(m))} onChange={() => toggle(m)} /> }] : []),
           { head: 'Time', cell: (m) => <Time at={m.time} /> },
           { head: 'Topic', cell: (m) => <span class="mono name">{m.captured ? m.levels : `$queue/${name}${m.levels && '/' + m.levels}`}</span> },
           { head: 'Reason', cell: (m) => <FailureCell m={m} /> },
@@ -159,23 +139,7 @@ export function DeadLetters({ name, total, route }: { name: string; total: numbe
   )
 }
 
-interface Redriven {
-  moved: number
-  dropped: number
-  stuck: number
-  expired: number
-  left: number
-  waiting?: boolean
-}
-
-/** Shows the progress of a redrive, and records in open whether its dialog is still open. */
-function RedriveProgress({ text, open }: { text: string; open: { current: boolean } }) {
-  useEffect(() => {
-    open.current = true
-    return () => { open.current = false }
-  }, [])
-  return text ? <p aria-live="polite">{text}</p> : null
-}
+type Redriven = Schema<'Redriven'>
 
 /** Redrives the chosen dead letters, or else total of them. It stops early if report returns false. */
 async function redrive(dead: string, chosen: Message[], total: number, report: (progress: string) => boolean): Promise<string> {

@@ -1,23 +1,14 @@
 // The nodes of a cluster in cluster-wide views: their load, and the filter that restricts a view to one node.
 import type { ComponentChildren } from 'preact'
 import { Alarms } from './alarms'
+import type { Schema } from './client'
 import { useData } from './data'
 import { bytes, count, rate } from './format'
 import type { Overview } from './overview'
 import { href, type Route, setQuery } from './route'
 import { Section, Table, Time } from './ui'
 
-export interface NodeSummary {
-  name: string
-  zone?: string
-  version: string
-  ready: boolean
-  clients: number
-  messages_in: number
-  messages_out: number
-  memory: { used: number; resident: number }
-  disk: { free: number; full: boolean }
-}
+export type NodeSummary = Schema<'NodeSummary'>
 
 /** Returns the node that the view is restricted to, if any. */
 export const nodeOf = (route: Route) => route.query.get('node') || undefined
@@ -59,7 +50,7 @@ export function NodeLoad({ o }: { o: Overview }) {
           { head: 'Node', cell: (name) => <a href={href([], { node: name })}>{name}</a> },
           { head: 'State', cell: state },
           { head: 'Zone', wide: true, cell: cell((n) => n.zone) },
-          { head: 'Clients', num: true, cell: cell((n) => count(n.clients)) },
+          { head: 'Connections', num: true, cell: cell((n) => count(n.connections)) },
           { head: 'Messages in', num: true, wide: true, cell: cell((n) => rate(n.messages_in)) },
           { head: 'Messages out', num: true, wide: true, cell: cell((n) => rate(n.messages_out)) },
           { head: 'Memory', num: true, cell: cell((n) => bytes(n.memory.resident || n.memory.used)) },

@@ -1,69 +1,69 @@
 // Client details: presence, traffic, session, subscriptions, queued messages and recent errors.
 import { AlarmsOf } from './alarms'
-import { AddBan } from './bans'
-import { callApi, pathOf, withQuery } from './client'
+import { AddBan, BansOf } from './bans'
+import { callApi, clientPath, type Schema, withQuery } from './client'
 import { type Client, hasSession } from './clients'
 import { Connections, Traffic } from './client-activity'
 import { useData, useList } from './data'
-import { brief, bytes, count, duration, fullTime } from './format'
+import { DialogButton } from './dialog'
+import { brief, bytes, duration, fullTime, plural } from './format'
 import { useHasRole } from './me'
+import { Payload } from './messages'
+import { Pagination } from './queues'
 import { type Refusal, Refusals } from './refusals'
 import { href, type Route } from './route'
 import { ClientLink, localName, splitName } from './tenancy'
-import { ActionButton, Age, DialogButton, ErrorMessage, Figure, Figures, Head, PartialNote, Section, Table, Time } from './ui'
+import { ActionButton, Age, ErrorMessage, Figure, Figures, Head, PartialNote, Section, Table, Time } from './ui'
 
-interface Subscription {
-  client: string
-  filter: string
-  group?: string
-  qos: number
-  no_local?: boolean
-  retain_as_published?: boolean
-  retain_handling?: number
-  id?: number
-}
-
-interface PendingMessage {
-  state: 'in_flight' | 'waiting'
-  topic: string
-  qos: number
-  bytes: number
-  packet_id?: number
-}
-
-interface Detail extends Client {
-  max_in_flight: number
-  max_waiting: number
-  silent?: string
-  quotas?: string[]
-  throttled?: string // the setting that slows down the client's publishes
-  filters: Subscription[]
-  messages: PendingMessage[]
-  will?: { topic: string; qos: number; bytes: number }
-  refusals?: Refusal[]
-  missing?: string[]
-}
+type Detail = Schema<'ClientDetail'>
 
 const neverExpires = 4294967295
 
-/** Merges consecutive messages with the same topic, state and QoS into one row. */
-function groupMessages(list: PendingMessage[]) {
-  const rows: (PendingMessage & { i: number; times: number })[] = []
-  for (const m of list) {
-    const last = rows.at(-1)
-    if (last && last.topic === m.topic && last.state === m.state && last.qos === m.qos) {
-      last.times++
-      last.bytes += m.bytes
-    } else rows.push({ ...m, i: rows.length, times: 1 })
-  }
-  return rows
+/** Lists the unacknowledged messages of a session. */
+function QueuedMessages({ c, route }: { c: Detail; route: Route }) {
+  const hasRole = useHasRole()
+  const after = route.query.get('after') ?? ''
+  const { data, failure } = useList<Schema<'SessionMessage'>>(withQuery(clientPath('sessions', c.id, 'messages'), { limit: 20, after }), 20, 3)
+  const purge = async () => `${plural((await callApi<Schema<'Purged'>>('POST', clientPath('sessions', c.id, 'purge'))).dropped, 'message')} purged.`
+  const cancel = (m: Schema<'SessionMessage'>) => m.state === 'waiting' && hasRole('operator') && (
+    <DialogButton label="Delete…" title="Delete a queued message" verb="Delete message" danger run={async () => { await callApi('DELETE', clientPath('sessions', c.id, 'messages', m.id)); return 'Message deleted.' }}>
+      <p>The client does not receive this message on <span class="mono">{m.topic}</span>:</p>
+      <Payload m={m} />
+    </DialogButton>
+  )
+  return (
+    <Section title="Queued and in-flight messages">
+      {hasRole('operator') && c.waiting > 0 && (
+        <div class="actions">
+          <DialogButton label="Purge…" title={`Purge the session of ${c.id}`} verb="Purge session" typed={splitName(c.id)[1]} danger run={purge}>
+            <p>Deletes {plural(c.waiting, 'queued message')} ({bytes(c.waiting_bytes)}). The client keeps its subscriptions. This cannot be undone.</p>
+          </DialogButton>
+        </div>
+      )}
+      <ErrorMessage failure={failure} />
+      {(data || !failure) && (
+        <Table
+          log label="Messages" rows={data?.items} id={(m) => m.id} empty="No messages on this page."
+          columns={[
+            { head: 'Published', cell: (m) => <Time at={m.published} /> },
+            { head: 'Topic', cell: (m) => <span class="mono">{localName(m.topic, splitName(c.id)[0])}</span> },
+            { head: 'State', cell: (m) => (m.state === 'in_flight' ? 'in flight' : 'queued') },
+            { head: 'QoS', num: true, wide: true, cell: (m) => m.qos },
+            { head: 'Payload', cell: (m) => <Payload m={m} /> },
+            { head: 'Actions', cell: cancel },
+          ]}
+        />
+      )}
+      <Pagination after={after} next={data?.next} path={route.path} />
+    </Section>
+  )
 }
 
 export function ClientView({ route }: { route: Route }) {
   const id = route.path[1]
   const [tenant, local] = splitName(id)
   const hasRole = useHasRole()
-  const path = pathOf('clients', id)
+  const path = clientPath('clients', id)
   const { data: c, failure } = useData<Detail>(path, 2)
   const gone = failure?.status === 404
   const inTenant = failure?.code === 'in_tenant'
@@ -78,12 +78,13 @@ export function ClientView({ route }: { route: Route }) {
         {c?.connected && hasRole('operator') && <ActionButton label="Disconnect" danger run={async () => { await callApi('DELETE', path); return `Client ${id} was disconnected. A persistent session is not deleted.` }} />}
         {hasRole('operator') && !inTenant && <AddBan client={id} />}
         {session && hasRole('operator') && (
-          <DialogButton label="Delete session…" title={`Delete session of ${id}`} verb="Delete session" typed={local} danger run={async () => { await callApi('DELETE', pathOf('sessions', id)); location.hash = href(['clients']); return `Session of ${id} deleted.` }}>
-            <p>Disconnects the client and deletes its {c.subscriptions} subscriptions and {count(c.waiting + c.in_flight)} queued and in-flight messages.</p>
+          <DialogButton label="Delete session…" title={`Delete session of ${id}`} verb="Delete session" typed={local} danger run={async () => { await callApi('DELETE', clientPath('sessions', id)); location.hash = href(['clients']); return `Session of ${id} deleted.` }}>
+            <p>Disconnects the client and deletes its {plural(c.subscriptions, 'subscription')} and {plural(c.waiting + c.in_flight, 'unacknowledged message')}.</p>
           </DialogButton>
         )}
       </Head>
       <AlarmsOf client={id} />
+      <BansOf client={id} user={c?.user} address={c?.address} />
       {gone
         ? <>
           <PartialNote missing={refusals?.missing} />
@@ -108,7 +109,7 @@ export function ClientView({ route }: { route: Route }) {
             {c.connected && <div><dt>Keep alive</dt><dd>{c.keep_alive ? duration(c.keep_alive) : 'none'}</dd></div>}
             <div><dt>Session expiry</dt><dd>{c.session_expiry === neverExpires ? 'never' : c.session_expiry ? duration(c.session_expiry) : 'on disconnect'}</dd></div>
             {c.ends && <div><dt>Session ends</dt><dd><Time at={c.ends} /></dd></div>}
-            {c.will && <div><dt>Will topic</dt><dd class="mono">{localName(c.will.topic, tenant)}</dd></div>}
+            {c.will && <div><dt>Will topic</dt><dd class="mono">{localName(c.will.topic!, tenant)}</dd></div>}
             <div><dt>Quotas</dt><dd>{c.quotas?.join(', ') || 'none'}</dd></div>
             {c.connected && <div><dt>Throttled</dt><dd>{c.throttled ? 'yes' : 'no'}</dd></div>}
             {c.certificate_issuer && <div><dt>Certificate issuer</dt><dd>{c.certificate_issuer}</dd></div>}
@@ -125,20 +126,7 @@ export function ClientView({ route }: { route: Route }) {
               ]}
             />
           </Section>
-          {c.messages.length > 0 && (
-            <Section title="Queued and in-flight messages" note={c.messages.length < c.waiting + c.in_flight ? `showing the first ${c.messages.length}` : undefined}>
-              <Table
-                label="Messages" rows={groupMessages(c.messages)} id={(m) => m.i} empty=""
-                columns={[
-                  { head: 'Topic', cell: (m) => <span class="mono">{localName(m.topic, tenant)}</span> },
-                  { head: 'State', cell: (m) => (m.state === 'in_flight' ? 'in flight' : 'queued') },
-                  { head: 'QoS', num: true, wide: true, cell: (m) => m.qos },
-                  { head: 'Messages', num: true, cell: (m) => count(m.times) },
-                  { head: 'Size', num: true, cell: (m) => bytes(m.bytes) },
-                ]}
-              />
-            </Section>
-          )}
+          {c.waiting + c.in_flight > 0 && <QueuedMessages c={c} route={route} />}
         </>
       )}
       {(c || gone) && (

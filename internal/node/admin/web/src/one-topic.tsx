@@ -1,16 +1,17 @@
 // Topic details: numeric payload fields, message history up to the selected time, and republishing.
 import { useEffect, useMemo, useRef, useState } from 'preact/hooks'
 import { callApi, type Page, withQuery } from './client'
+import { Dialog } from './dialog'
 import { useHasRole } from './me'
 import { Payload, UserProperties } from './messages'
 import { type Gap, iso, maxMessages, messagesOf, type PastMessage, timeOf, useLatest } from './past'
-import { copyRows, maxNumbers, nameOf, numbersOf, pathsOf, summary, textOf, valueOf } from './payload'
+import { copyRows, encodingOf, maxNumbers, nameOf, pathsOf, spellingsOf, summary, textOf, valueOf } from './payload'
 import type { Series } from './plot'
 import { href } from './route'
 import { globalTopic, localName } from './tenancy'
 import { moment } from './timebar'
 import { Breakable } from './tree'
-import { ActionButton, type Column, Dialog, ErrorMessage, Field, Input, Table, Time } from './ui'
+import { ActionButton, type Column, ErrorMessage, Field, Input, Table, Time } from './ui'
 
 const page = 15 // number of messages loaded initially
 
@@ -81,11 +82,13 @@ export function TopicMessages({ topic, messages, from, end, go }: { topic: strin
   const copy = async () => {
     const { list, cut } = await messagesOf(topic, from, end, maxMessages)
     const paths = pathsOf(list.reverse()).filter(Boolean)
-    const result = await copyRows([['time', 'topic', 'client', 'payload', ...paths], ...list.map((m) => [m.time, m.topic, m.client, textOf(m), ...paths.map((p) => numbersOf(m).get(p))])])
-    return result + (cut ? ' Older messages were omitted. To export all messages, run millrace history -o csv.' : '')
+    const row = (m: PastMessage, fields = spellingsOf(m)) => [m.time, m.topic, m.client, textOf(m), encodingOf(m), ...paths.map((p) => fields.get(p))]
+    const result = await copyRows([['time', 'topic', 'client', 'payload', 'encoding', ...paths], ...list.map((m) => row(m))])
+    const first = cut ? timeOf(list[0]) : from
+    return `${result} They cover ${moment(first)} to ${end === undefined ? 'now' : moment(end)}. To export all messages, run millrace history -o csv.`
   }
-  const keys = new Map<PastMessage, string>(), seen = new Map<string, number>() // several messages can have the same timestamp
-  for (const m of messages.list ?? []) keys.set(m, m.time + seen.set(m.time, (seen.get(m.time) ?? 0) + 1).get(m.time))
+  const keys = new Map<PastMessage, string>(), seen = new Map<number, number>() // several messages can have the same timestamp
+  for (const m of messages.list ?? []) keys.set(m, `${m.time} ${seen.set(timeOf(m), (seen.get(timeOf(m)) ?? 0) + 1).get(timeOf(m))}`)
   return (
     <>
       <ErrorMessage failure={messages.failure} />

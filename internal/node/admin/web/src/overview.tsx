@@ -1,48 +1,17 @@
 // The overview: node health, throughput and recent errors.
-import { type Alarm, Alarms } from './alarms'
-import { withQuery } from './client'
+import { Alarms } from './alarms'
+import { type Schema, withQuery } from './client'
 import { useData, useList } from './data'
 import { Chart, Charts } from './chart'
 import { DiskUsers } from './disk'
 import { brief, byteRate, bytes, count, duration, rate, wait } from './format'
-import { NodeFilter, NodeLoad, nodeOf, type NodeSummary } from './nodes'
+import { NodeFilter, NodeLoad, nodeOf } from './nodes'
 import { type Refusal, Refusals } from './refusals'
 import { href, type Route } from './route'
 import { ErrorMessage, Figure, Figures, Head, PartialNote, Section, Table } from './ui'
 
-export interface Listener {
-  name: string
-  type: string
-  address: string
-  path?: string
-  connections: number
-}
-
-export interface Overview {
-  node: string
-  version: string
-  started: string
-  now: string
-  ready: boolean
-  trouble?: string
-  connections: number
-  clients: number
-  sessions: number
-  subscriptions: number
-  retained_messages: number
-  retained_bytes: number
-  queues: { count: number; messages: number; bytes: number }
-  rates: Record<string, number>
-  latency: Record<string, Record<string, number>> // percentiles by kind, such as latency.ack.p99
-  memory: { used: number; resident: number; limit: number }
-  disk: { free: number; min_free: number; full: boolean }
-  dropped: Record<string, number>
-  refused: Record<string, number>
-  listeners: Listener[]
-  alarms: Alarm[]
-  nodes?: NodeSummary[] // only in a cluster
-  missing?: string[]
-}
+export type Listener = Schema<'Listener'>
+export type Overview = Schema<'Overview'>
 
 export function OverviewPage({ route }: { route: Route }) {
   const node = nodeOf(route)
@@ -58,6 +27,7 @@ export function OverviewPage({ route }: { route: Route }) {
     )
   }
   const whole = o.nodes && !node
+  const listeners = o.nodes?.flatMap((n) => n.listeners?.map((l) => ({ ...l, name: `${n.name}: ${l.name}` })) ?? []) ?? o.listeners
   return (
     <>
       <Head title={whole ? 'Overview' : o.node || 'Overview'}>
@@ -71,7 +41,7 @@ export function OverviewPage({ route }: { route: Route }) {
         <Figure name="Messages in" note={byteRate(o.rates.bytes_in)}><a href={href(['clients'], { view: 'busiest', node })} title="View the busiest clients">{rate(o.rates.messages_in)}</a></Figure>
         <Figure name="Messages out" note={byteRate(o.rates.bytes_out)}>{rate(o.rates.messages_out)}</Figure>
         <Figure name="Delivery p99" note={o.latency.delivery.p99 ? `p50 ${wait(o.latency.delivery.p50)}` : 'no deliveries'}>{o.latency.delivery.p99 ? wait(o.latency.delivery.p99) : '–'}</Figure>
-        <Figure name="Clients" note={`${brief(o.sessions)} sessions`}><a href={href(['clients'])}>{brief(o.clients)}</a></Figure>
+        <Figure name={node ? 'Connections' : 'Clients'} note={`${brief(o.sessions)} sessions`}><a href={href(['clients'])}>{brief(node ? o.connections : o.clients)}</a></Figure>
         <Figure name="Queue depth" note="in queues and groups"><a href={href([o.queues.count ? 'queues' : 'groups'])}>{brief(o.queues.messages)}</a></Figure>
         <Figure name="Memory" note={`heap ${bytes(o.memory.used)}, ${o.memory.limit ? `limit ${bytes(o.memory.limit)}` : 'no limit'}`}>{bytes(o.memory.resident || o.memory.used)}</Figure>
         <Figure name={whole ? 'Least free disk space' : 'Free disk space'} note={`minimum ${bytes(o.disk.min_free)}`} alarm={o.disk.full}>{bytes(o.disk.free)}</Figure>
@@ -87,7 +57,7 @@ export function OverviewPage({ route }: { route: Route }) {
         <Section title="Refused requests" note="since node start"><Reasons label="Refused requests" of={o.refused} words={refusalLabels} /></Section>
         <Section title="Listeners">
           <Table
-            label="Listeners" rows={o.listeners} id={(l) => l.name} empty="No listeners are configured, so clients cannot connect."
+            label="Listeners" rows={listeners} id={(l) => l.name} empty="No listeners are configured, so clients cannot connect."
             columns={[
               { head: 'Name', cell: (l) => l.name },
               { head: 'Address', cell: (l) => <span class="mono">{l.type} {l.address}{l.path}</span> },
@@ -108,14 +78,14 @@ function MetricCharts({ route, now }: { route: Route; now?: Overview }) {
       draw={(s, span) => (
         <>
           <Chart title="Messages per second" span={span} show={brief} lines={[{ name: 'out', values: s.messages_out, now: now?.rates.messages_out }, { name: 'in', values: s.messages_in, now: now?.rates.messages_in }]} />
-          <Chart title="Clients" span={span} show={brief} lines={[{ name: 'connected', values: s.clients, now: now?.clients }]} />
+          <Chart title="Connections" span={span} show={brief} lines={[{ name: 'open', values: s.connections, now: now?.connections }]} />
           {s.nodes && <Chart title="Nodes" span={span} show={brief} lines={[{ name: 'reporting', values: s.nodes, now: now?.nodes?.length }]} />}
           {s.nodes && <Chart title="Connects per second" span={span} show={brief} lines={[{ name: 'accepted', values: s.connects, now: now?.rates.connects }]} />}
           <Chart title="Queue depth" span={span} show={brief} lines={[{ name: 'messages', values: s.queue_messages, now: now?.queues.messages }]} />
           {['Delivery', 'Ack', 'Disk'].map((name) => {
-            const key = name.toLowerCase()
+            const key = name.toLowerCase() as 'delivery' | 'ack' | 'disk'
             // A latency of 0 means that nothing was measured.
-            return <Chart title={`${name} latency`} span={span} show={wait} lines={['p99', 'p50'].map((p) => ({ name: p, values: s[`${key}_latency_${p}`].map((ms) => ms || null), now: now?.latency[key][p] || null }))} />
+            return <Chart title={`${name} latency`} span={span} show={wait} lines={(['p99', 'p50'] as const).map((p) => ({ name: p, values: s[`${key}_latency_${p}`].map((ms) => ms || null), now: now?.latency[key][p] || null }))} />
           })}
           <Chart title="Memory" span={span} show={bytes} lines={[{ name: 'heap', values: s.memory_used, now: now?.memory.used }]} />
           <Chart title="Dropped and refused per second" span={span} show={brief} lines={[{ name: 'dropped', values: s.dropped, now: now?.rates.dropped }, { name: 'refused', values: s.refused, now: now?.rates.refused }]} />

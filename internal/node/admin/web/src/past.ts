@@ -1,56 +1,17 @@
 // Types of the message history API, and data loading that keeps up with a moving time slider.
 import { useEffect, useRef, useState } from 'preact/hooks'
-import { callApi, Failure, type Page, withQuery } from './client'
+import { callApi, Failure, type Page, type Schema, withQuery } from './client'
 import type { Data } from './data'
-import type { Properties } from './messages'
 
-export interface Metric {
-  name?: string
-  alias?: number
-  type?: string
-  unit?: string
-  value: unknown
-}
-
-export interface PastMessage {
-  time: string
-  topic: string
-  client?: string
-  qos: number
-  retain?: boolean
-  payload?: string
-  payload_base64?: string
-  properties?: Properties
-  sparkplug?: { metrics: Metric[] }
-}
-
-export interface Branch {
-  topic: string
-  known: boolean
-  below?: number
-  message?: PastMessage
-  omitted?: number
-  unknown?: string
-  expired?: boolean
-  last_recorded?: PastMessage
-}
-
-export interface Gap {
-  since: string
-  until: string
-  cause: string
-  detail: string
-}
-
-export interface Tree extends Page<Branch> {
-  since?: string
-  now: string
-  gaps?: Gap[]
-}
+export type Metric = Schema<'Metric'>
+export type PastMessage = Schema<'PastMessage'>
+export type Branch = Schema<'PastTopic'>
+export type Gap = Schema<'Gap'>
+export type Tree = Schema<'TopicTree'>
 
 /** Converts Unix milliseconds, which the dashboard uses internally, to the ISO 8601 form used in URLs. */
 export const iso = (ms?: number) => (ms === undefined ? undefined : new Date(ms).toISOString())
-export const timeOf = (m: PastMessage) => Date.parse(m.time)
+export const timeOf = (m: PastMessage) => Date.parse(m.time!)
 
 /**
  * Calls load when key changes and at the given interval in seconds. Unlike useData, it keeps the previous result until a new one arrives

@@ -38,6 +38,22 @@ function parsed(text: string): unknown {
   }
 }
 
+/** Returns the fields of numbersOf as the payload spells them, because a conversion would round long numbers and drop leading zeros. */
+export function spellingsOf(m: PastMessage): Map<string, string> {
+  const found = new Map([...numbersOf(m)].map(([path, n]) => [path, String(n)]))
+  const add = (path: string, v: unknown) => {
+    if (v && typeof v === 'object') for (const [key, member] of Object.entries(v)) add(path ? `${path}.${key}` : key, member)
+    else if (typeof v === 'string' && found.has(path)) found.set(path, v)
+  }
+  const keepSource = (_: string, v: unknown, context?: { source?: string }) => (typeof v === 'number' ? context?.source ?? v : v)
+  if (m.sparkplug) for (const x of m.sparkplug.metrics) add(nameOf(x), x.value)
+  else if (found.size > 0 && /^\s*[[{]/.test(m.payload!)) add('', JSON.parse(m.payload!, keepSource))
+  return found
+}
+
+/** Returns the encoding of textOf. */
+export const encodingOf = (m?: PastMessage) => m && (m.sparkplug ? 'sparkplug' : m.payload_base64 === undefined ? 'text' : 'base64')
+
 /** Returns the numeric field paths found in any of the messages, because devices may send only the fields that changed. */
 export const pathsOf = (list: PastMessage[]) => [...new Set(list.flatMap((m) => [...numbersOf(m).keys()]))].slice(0, maxNumbers)
 

@@ -1,19 +1,10 @@
 // A preview of the rows that a connector's routes produce from the message history.
 import { useRef, useState } from 'preact/hooks'
-import { callApi } from './client'
+import { callApi, type Schema } from './client'
 import { count } from './format'
 import { ActionButton, ErrorMessage, Field, Section, Table, Time, useAction } from './ui'
 
-interface RoutePreview {
-  from: string
-  to: string
-  messages: number
-  filtered: number
-  columns?: string[]
-  rows: { topic: string; values: unknown[]; line?: string }[]
-  errors: { topic: string; time: string; error: string }[]
-  create_table?: string
-}
+type RoutePreview = Schema<'RoutePreview'>
 
 const shownRows = 10
 

@@ -1,15 +1,16 @@
 // Details of a durable queue: metrics, and tabs for consumers, messages, dead letters, partitions and settings.
 import { AlarmsOf } from './alarms'
 import { Chart, Charts } from './chart'
-import { callApi, pathOf, withQuery } from './client'
+import { callApi, Failure, pathOf, type Schema, withQuery } from './client'
 import { useData, useList } from './data'
-import { brief, bytes, count } from './format'
+import { DialogButton, unconfirmed } from './dialog'
+import { brief, bytes, count, plural } from './format'
 import { useHasRole } from './me'
 import { DeadLetters, Messages, PublishMessage } from './messages'
 import { countCell, Pagination, type Queue } from './queues'
 import { href, type Route } from './route'
 import { Settings } from './settings'
-import { ActionButton, Age, DialogButton, ErrorMessage, Figure, Figures, Head, Table, Tabs, text, Time } from './ui'
+import { ActionButton, Age, ErrorMessage, Figure, Figures, Head, Table, Tabs, text, Time } from './ui'
 
 export function QueueView({ route }: { route: Route }) {
   const [, name, tab = 'groups'] = route.path
@@ -88,9 +89,9 @@ function Actions({ q, hasRole }: { q: Queue; hasRole: ReturnType<typeof useHasRo
             : <ActionButton label="Pause" run={async () => { await callApi('POST', path + '/pause'); return `Queue ${q.name} paused. It still accepts new messages.` }} />}
           <DialogButton
             label="Purge…" title={`Purge queue ${q.name}`} verb="Purge queue" typed={q.name} danger
-            run={async () => `${count((await callApi<{ dropped: number }>('POST', path + '/purge')).dropped)} messages purged.`}
+            run={async () => `${plural((await callApi<Schema<'Purged'>>('POST', path + '/purge')).dropped, 'message')} purged.`}
           >
-            <p>Deletes all {count(q.messages)} messages ({bytes(q.bytes)}) for every consumer group. This cannot be undone.{q.dead_letters > 0 && ' The dead letters are kept.'}</p>
+            <p>Deletes {plural(q.messages, 'message')} ({bytes(q.bytes)}) for every consumer group. This cannot be undone.{q.dead_letters > 0 && ' The dead letters are kept.'}</p>
           </DialogButton>
         </>
       )}
@@ -99,27 +100,14 @@ function Actions({ q, hasRole }: { q: Queue; hasRole: ReturnType<typeof useHasRo
           label="Delete…" title={`Delete queue ${q.name}`} verb="Delete queue" typed={q.name} danger
           run={async () => { await callApi('DELETE', path); location.hash = href(['queues']); return `Queue ${q.name} deleted.` }}
         >
-          <p>Deletes the queue, its {count(q.messages)} messages ({bytes(q.bytes)}) and its consumer group offsets. This cannot be undone.</p>
+          <p>Deletes the queue, its {plural(q.messages, 'message')} ({bytes(q.bytes)}) and its consumer group offsets. This cannot be undone.</p>
         </DialogButton>
       )}
     </>
   )
 }
 
-interface Group {
-  name: string
-  filter: string
-  stream: boolean
-  members: number
-  lag: number
-  in_flight: number
-  waiting: number
-  settled: number
-  expired: number
-  dead_letters: number
-  oldest?: string
-  expires?: string
-}
+type Group = Schema<'Group'>
 
 function Groups({ name, route }: { name: string; route: Route }) {
   const hasRole = useHasRole()
@@ -130,16 +118,16 @@ function Groups({ name, route }: { name: string; route: Route }) {
     <>
       <ErrorMessage failure={failure} />
       <Table
-        label="Consumer groups" rows={data?.items} id={(g) => g.name}
+        log label="Consumer groups" rows={data?.items} id={(g) => g.name}
         columns={[
           { head: 'Group', cell: (g) => <>{g.name}{g.stream && <small> stream</small>}{g.filter !== '#' && <small> {g.filter}</small>}</> },
-          { head: 'Consumers', num: true, cell: (g) => (g.members ? <a href={href(['clients'], { topic: '$queue/' + name })} title="View consumers">{count(g.members)}</a> : <span class={g.lag ? 'warn' : 'zero'}>none</span>) },
-          { head: 'Lag', num: true, cell: (g) => countCell(g.lag) },
+          { head: 'Consumers', num: true, cell: (g) => (g.members ? <a href={href(['clients'], { topic: '$queue/' + name })} title="View consumers">{count(g.members)}<span class="narrow"> connected</span></a> : <span class={g.lag ? 'warn' : 'zero'}>none</span>) },
+          { head: 'Lag', num: true, cell: (g) => <><span class="narrow">lag </span>{countCell(g.lag)}</> },
           { head: 'Oldest message', num: true, wide: true, cell: (g) => <Age of={g.oldest} /> },
           { head: 'In flight', num: true, wide: true, cell: (g) => countCell(g.in_flight) },
           { head: 'Deferred', num: true, wide: true, cell: (g) => countCell(g.waiting) },
           { head: 'Processed', num: true, wide: true, cell: (g) => countCell(g.settled) },
-          { head: 'Dead letters', num: true, cell: (g) => (g.dead_letters ? <span class="bad">{count(g.dead_letters)}</span> : countCell(0)) },
+          { head: 'Dead letters', num: true, wide: true, cell: (g) => (g.dead_letters ? <span class="bad">{count(g.dead_letters)}</span> : countCell(0)) },
           { head: 'Expires', wide: true, cell: (g) => <Time at={g.expires} /> },
           ...(hasRole('operator') ? [{ head: 'Actions', cell: (g: Group) => <GroupActions path={pathOf('queues', name, 'groups', g.name)} g={g} /> }] : []),
         ]}
@@ -155,11 +143,13 @@ function GroupActions({ path, g }: { path: string; g: Group }) {
     <div class="actions">
       <DialogButton
         label="Reset offset…" title={`Reset offset of ${g.name}`} verb="Reset offset"
-        run={async (form) => {
+        run={async (form, { confirm }) => {
           const place = text(form, 'place')
+          if (['time', 'offset'].includes(place) && !text(form, place)) throw new Failure(`Enter the ${place}.`, 400)
           const to = place === 'offset' ? 'offset:' + text(form, 'offset') : place === 'time' ? 'time:' + new Date(text(form, 'time')).toISOString() : place
+          if (place !== 'earliest' && g.lag > 0 && !confirm) throw unconfirmed(`the change skips ${place === 'latest' ? '' : 'up to '}${plural(g.lag, 'unprocessed message')}`)
           const moved = await callApi<Group>('POST', path + '/seek', { to })
-          return `Offset of ${g.name} reset. The lag is now ${count(moved.lag)} messages.`
+          return `Offset of ${g.name} reset. The lag is now ${plural(moved.lag, 'message')}.`
         }}
       >
         <p>Select the next message for this consumer group. Earlier messages are marked as processed. Later messages are delivered, even if they were delivered before.</p>
@@ -170,25 +160,14 @@ function GroupActions({ path, g }: { path: string; g: Group }) {
       </DialogButton>
       {g.members === 0 && (
         <DialogButton label="Delete group…" title={`Delete consumer group ${g.name}`} verb="Delete group" danger run={async () => { await callApi('DELETE', path); return `Consumer group ${g.name} deleted.` }}>
-          <p>The queue no longer stores messages for this group. If a consumer subscribes again, the group is recreated and starts at the oldest stored message.</p>
+          <p>The queue no longer stores messages for this group, which has {plural(g.lag, 'unprocessed message')}. If a consumer subscribes again, the group is recreated and starts at the oldest stored message.</p>
         </DialogButton>
       )}
     </div>
   )
 }
 
-interface Partition {
-  partition: number
-  leads: boolean
-  leader_name?: string
-  replicas?: { node: number; name: string; in_sync: boolean; lag: number }[]
-  start: number
-  end: number
-  depth: number
-  bytes: number
-  in_flight: number
-  dropped: number
-}
+type Partition = Schema<'Partition'>
 
 /** Lists the nodes that hold a replica of the partition and highlights the replicas that are out of sync. */
 function InSync({ p }: { p: Partition }) {

@@ -1,29 +1,14 @@
 // The list of durable queues.
-import { callApi, withQuery } from './client'
+import { callApi, type Failure, pathOf, type Schema, withQuery } from './client'
 import { useList } from './data'
+import { DialogButton, unconfirmed } from './dialog'
 import { brief, bytes, count, rate } from './format'
 import { useHasRole } from './me'
 import { href, type Route, selectedTenant } from './route'
 import { TenantFilter } from './tenancy'
-import { Age, DialogButton, ErrorMessage, Field, Head, Input, Table, text } from './ui'
+import { Age, ErrorMessage, Field, Head, Input, Table, text } from './ui'
 
-export interface Queue {
-  name: string
-  partitions: number
-  groups: number
-  consumers: number
-  rates?: { in: number; out: number }
-  messages: number
-  depth: number
-  bytes: number
-  unmatched: number
-  in_flight: number
-  dead_letters: number
-  dropped: number
-  paused: boolean
-  oldest?: string
-  settings?: Record<string, string | number | boolean | string[]>
-}
+export type Queue = Schema<'Queue'>
 
 export const countCell = (n: number, show = count) => (n ? show(n) : <span class="zero">0</span>)
 
@@ -94,8 +79,10 @@ function CreateQueue() {
   return (
     <DialogButton
       label="New queue" title="New queue" verb="Create"
-      run={async (form) => {
+      run={async (form, { confirm }) => {
         const name = queuePrefix() + text(form, 'name')
+        const tenant = /^(.+):/.exec(name)?.[1]
+        if (tenant && !confirm) await callApi('GET', pathOf('tenants', tenant)).catch((f: Failure) => Promise.reject(f.status === 404 ? unconfirmed(`the name ${name} also creates the tenant ${tenant}`) : f))
         await callApi('POST', 'queues', { name, settings: { partitions: Number(text(form, 'partitions')), retention: text(form, 'retention') } })
         location.hash = href(['queues', name])
         return `Queue ${name} created.`

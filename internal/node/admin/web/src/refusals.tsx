@@ -1,22 +1,11 @@
 // The table of recent client errors and their reasons.
+import type { Schema } from './client'
 import { count } from './format'
 import { href } from './route'
 import { ClientLink } from './tenancy'
 import { Table, Time } from './ui'
 
-export interface Refusal {
-  client?: string
-  address?: string
-  what: string
-  code: number
-  reason: string
-  about?: string
-  detail?: string
-  times: number
-  first: string
-  last: string
-  node?: string
-}
+export type Refusal = Schema<'Refusal'>
 
 /** Shows a reason text. If the text cites an ACL rule as file:line, the citation links to that rule. */
 export function ReasonText({ text }: { text: string }) {

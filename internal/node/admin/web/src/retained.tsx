@@ -1,30 +1,18 @@
 // Browses retained messages, one topic level at a time.
-import { callApi, withQuery } from './client'
+import { callApi, collect, type Schema, withQuery } from './client'
 import { useData, useList } from './data'
-import { count } from './format'
+import { DialogButton, unconfirmed } from './dialog'
+import { plural } from './format'
 import { useHasRole } from './me'
-import { Payload, type Properties, UserProperties } from './messages'
+import { Payload, UserProperties } from './messages'
 import { Pagination } from './queues'
-import { href, type Route, selectedTenant } from './route'
+import { href, type Route, selectedTenant, setQuery } from './route'
 import { globalTopic, localName, rootOf } from './tenancy'
 import { Breadcrumbs } from './tree'
-import { DialogButton, ErrorMessage, Field, Input, Table, text, Time } from './ui'
+import { ErrorMessage, Field, Input, Table, text, Time } from './ui'
 
-interface Level {
-  level: string
-  topic: string
-  retained: boolean
-  below: boolean
-}
-
-interface Retained {
-  topic: string
-  qos: number
-  payload?: string
-  payload_base64?: string
-  properties?: Properties
-  expires?: string
-}
+type Level = Schema<'Level'>
+type Retained = Schema<'RetainedMessage'>
 
 const here = ['topics', 'retained']
 
@@ -66,13 +54,14 @@ function RetainedMessage({ topic }: { topic: string }) {
   const { data: m, failure } = useData<Retained>('retained/message?topic=' + encodeURIComponent(topic), 3)
   return (
     <section aria-label="Retained message">
-      <h2 class="mono">{localName(topic)}</h2>
+      <div class="head"><h2 class="mono">{localName(topic)}</h2>{m && hasRole('operator') && <Delete topic={topic} />}</div>
       <ErrorMessage failure={failure} />
       {m && (
         <>
           <Payload m={m} />
           <dl class="pairs one">
             <div><dt>QoS</dt><dd>{m.qos}</dd></div>
+            {m.time && <div><dt>Published</dt><dd><Time at={m.time} /></dd></div>}
             {m.expires && <div><dt>Expires</dt><dd><Time at={m.expires} /></dd></div>}
             {m.properties?.content_type && <div><dt>Content type</dt><dd>{m.properties.content_type}</dd></div>}
           </dl>
@@ -88,25 +77,40 @@ function RetainedMessage({ topic }: { topic: string }) {
   )
 }
 
-interface Cleared {
-  cleared: number
-  left: boolean
+type Cleared = Schema<'Cleared'>
+
+const notice = 'Current subscribers receive an empty message.'
+
+function Delete({ topic }: { topic: string }) {
+  const remove = async () => {
+    await callApi('DELETE', withQuery('retained', { filter: topic }))
+    setQuery({ topic: undefined })
+    return 'Retained message deleted.'
+  }
+  return <DialogButton label="Delete…" title={`Delete the retained message of ${localName(topic)}`} verb="Delete message" danger run={remove}><p>This cannot be undone. {notice}</p></DialogButton>
 }
+
+const maxCounted = 10_000
 
 function Clear({ under }: { under: string }) {
   return (
     <DialogButton
-      label="Clear…" title={'Clear retained messages' + (selectedTenant() && ` of ${selectedTenant()}`)} verb="Clear" danger typed="clear"
-      run={async (form) => {
-        let n = 0
-        for (;;) {
-          const r = await callApi<Cleared>('DELETE', 'retained?filter=' + encodeURIComponent(globalTopic(text(form, 'filter'))))
-          n += r.cleared
-          if (!r.left) return `${count(n)} retained messages cleared.`
+      label="Clear…" title={'Clear retained messages' + (selectedTenant() && ` of ${selectedTenant()}`)} verb="Clear"
+      run={async (form, { confirm, report }) => {
+        const filter = globalTopic(text(form, 'filter'))
+        if (!confirm) {
+          const { items, next } = await collect(withQuery('retained/messages', { filter, payloads: 'false', limit: 1000 }), maxCounted)
+          if (items.length === 0) return 'No retained message matches.'
+          throw unconfirmed(`the change permanently deletes ${next ? 'at least ' : ''}${plural(items.length, 'retained message')}`)
+        }
+        for (let n = 0; ;) {
+          const r = await callApi<Cleared>('DELETE', withQuery('retained', { filter }))
+          const done = `${plural((n += r.cleared), 'retained message')} cleared.`
+          if (!r.left || !report(done)) return done
         }
       }}
     >
-      <Field label="Topic filter" hint="Permanently deletes all retained messages that match this filter. Subscribers are not notified."><Input name="filter" required defaultValue={under && localName(under + '#')} placeholder="plant/#" /></Field>
+      <Field label="Topic filter" hint={`Deletes all retained messages that match this filter. ${notice}`}><Input name="filter" required defaultValue={under && localName(under + '#')} placeholder="plant/#" /></Field>
     </DialogButton>
   )
 }

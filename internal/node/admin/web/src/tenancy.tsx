@@ -27,6 +27,9 @@ export function globalTopic(name = ''): string {
   return `${qualify(share)}$tenants${rest[0] === '$' ? '-sys' : ''}/${tenant}/${rest}`
 }
 
+/** Returns the global form of a client ID of the selected tenant. An ID that names a tenant is unchanged. */
+export const globalClient = (id: string) => (id && !splitName(id)[0] ? rootOf(selectedTenant()) + id : id)
+
 /** Links to a client by its own ID. It also names the client's tenant, unless that is selected. */
 export function ClientLink({ id }: { id: string }) {
   const [tenant, local] = splitName(id)

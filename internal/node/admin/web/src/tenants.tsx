@@ -1,37 +1,21 @@
 // The list of tenants, and the page of one tenant: usage, charts, quotas, suspension and deletion.
 import { useRef } from 'preact/hooks'
 import { Chart } from './chart'
-import { callApi, pathOf, withQuery } from './client'
+import { callApi, pathOf, type Schema, withQuery } from './client'
 import { type Data, useData, useList } from './data'
+import { DialogButton } from './dialog'
 import { brief, bytes, count, rate, sentence } from './format'
 import { useHasRole } from './me'
 import { countCell, NameSearch, Pagination } from './queues'
+import { QuotaButton } from './quota-form'
 import { href, type Route } from './route'
-import { ActionButton, DialogButton, ErrorMessage, Field, Figure, Figures, Head, Input, PartialNote, Section, Table, text, Time } from './ui'
+import { ActionButton, ErrorMessage, Field, Figure, Figures, Head, Input, PartialNote, Section, Table, text, Time } from './ui'
 
 type Counter = 'messages_in' | 'messages_out' | 'bytes_in' | 'bytes_out'
 
-interface Tenant extends Record<Counter | 'clients' | 'users' | 'keys' | 'queues', number> {
-  name: string
-  state: 'active' | 'suspended' | 'deleting' | 'deleted'
-  since?: string
-  by?: string
-  reason?: string
-  storage: Record<'sessions' | 'subscriptions' | `${'queued' | 'retained' | 'queue'}_${'messages' | 'bytes'}`, number>
-}
-
-interface Limit {
-  quota: string
-  setting: string
-  limit: number
-  used?: number
-}
-
-interface Detail extends Tenant {
-  limits: Limit[]
-  deletion?: { step: string; error?: string }
-  missing?: string[]
-}
+type Tenant = Schema<'Tenant'>
+type Limit = Schema<'TenantLimit'>
+type Detail = Schema<'TenantDetail'>
 
 interface Sample<T> {
   at: number // Unix time in seconds
@@ -129,7 +113,7 @@ export function TenantView({ route }: { route: Route }) {
           </Figures>
           <UsageCharts samples={samples} />
           <div class="columns">
-            <Section title="Quotas"><Limits list={t.limits} /></Section>
+            <Section title="Quotas"><Limits t={t} rates={(counter) => rateOf(counter, samples.at(-2), samples.at(-1))} /></Section>
             <Section title="Stored data"><Inventory t={t} /></Section>
           </div>
         </>
@@ -171,23 +155,25 @@ function UsageCharts({ samples }: { samples: Sample<Tenant>[] }) {
   )
 }
 
-function Limits({ list }: { list: Limit[] }) {
+function Limits({ t, rates }: { t: Detail; rates: (counter: Counter) => number | null }) {
+  const totals: Record<string, number | null> = { max_connections: t.clients, message_rate: rates('messages_in'), byte_rate: rates('bytes_in') }
+  const total = (l: Limit) => { const n = totals[l.setting]; return n == null ? none : <>{amount(l, n)} <small>in total</small></> }
   const amount = (l: Limit, n: number) => (l.setting.includes('byte') ? bytes : count)(n) + (l.setting.endsWith('rate') ? '/s' : '')
-  const used = (l: Limit) => l.used === undefined ? none : <>{amount(l, l.used)} <progress class={l.used >= 0.9 * l.limit ? 'bad' : undefined} aria-label={l.setting} value={l.used} max={l.limit} /></>
+  const used = (l: Limit) => l.used === undefined ? total(l) : <>{amount(l, l.used)} <progress class={l.used >= 0.9 * l.limit ? 'bad' : undefined} aria-label={l.setting} value={l.used} max={l.limit} /></>
   return (
     <Table
-      label="Quotas" rows={list} id={(l) => l.setting} empty={<>No quota limits this tenant as a whole. To add one, set <code>quotas.NAME.tenant</code>.</>}
+      label="Quotas" rows={t.limits} id={(l) => l.setting} empty="No quota limits this tenant as a whole."
       columns={[
         { head: 'Setting', cell: (l) => <><code>{l.setting}</code> <small>{l.quota}</small></> },
         { head: 'Used', num: true, cell: used },
-        { head: 'Limit', num: true, cell: (l) => <>{amount(l, l.limit)}{l.used === undefined && <small> per {l.setting === 'max_queue_bytes' ? 'queue' : 'node'}</small>}</> },
+        { head: 'Limit', num: true, cell: (l) => <>{amount(l, l.limit)}{l.used === undefined && <small> per {l.setting === 'max_queue_bytes' ? 'queue' : l.setting === 'max_connections' ? 'session node' : 'node'}</small>}</> },
       ]}
     />
   )
 }
 
 /** Lists what a tenant stores, which is also what a deletion removes. */
-function Inventory({ t }: { t: Tenant }) {
+function Inventory({ t }: { t: Detail }) {
   const s = t.storage
   const rows: [string, number, number?][] = [
     ['Users', t.users],
@@ -202,7 +188,7 @@ function Inventory({ t }: { t: Tenant }) {
   return <dl class="pairs one">{rows.map(([name, n, size]) => <div key={name}><dt>{name}</dt><dd>{count(n)}{!!size && <small> ({bytes(size)})</small>}</dd></div>)}</dl>
 }
 
-function Actions({ t, deleting }: { t: Tenant; deleting: { current: boolean } }) {
+function Actions({ t, deleting }: { t: Detail; deleting: { current: boolean } }) {
   const hasRole = useHasRole()
   const { name } = t
   const path = pathOf('tenants', name)
@@ -222,6 +208,7 @@ function Actions({ t, deleting }: { t: Tenant; deleting: { current: boolean } })
   }
   return (
     <>
+      {hasRole('admin') && <QuotaButton tenant={name} />}
       {hasRole('operator') && (t.state === 'suspended'
         ? <ActionButton label="Resume" run={resume} />
         : (

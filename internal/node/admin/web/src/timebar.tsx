@@ -52,8 +52,11 @@ const units: Record<string, number> = { s: 1000, m: minute, min: minute, h: hour
 
 /** Parses a time in the CLI's formats: a duration ago, a time of day within the last 24 hours, or a date. Returns NaN if the text is invalid. */
 function parseMoment(text: string, now: number): number {
-  const ago = /^(\d+(?:\.\d+)?) *([a-z]+)(?: ago)?$/.exec(text), time = /^([01]?\d|2[0-3]):([0-5]\d)(?::([0-5]\d))?$/.exec(text)
-  if (ago) return Math.max(1, Math.round(now - Number(ago[1]) * units[ago[2]]))
+  const time = /^([01]?\d|2[0-3]):([0-5]\d)(?::([0-5]\d))?$/.exec(text)
+  if (/^(\d+(\.\d+)? *[a-z]+ *)+$/.test(text)) {
+    const ago = [...text.matchAll(/([\d.]+) *([a-z]+)/g)].reduce((sum, [, n, unit]) => sum + Number(n) * units[unit], 0)
+    return Math.max(1, Math.round(now - ago))
+  }
   if (!time) return /^\d{4}-\d\d-\d\d/.test(text) ? Date.parse(text.length === 10 ? text + 'T00:00' : text.replace(' ', 'T')) : NaN
   const at = new Date(now)
   return at.setHours(Number(time[1]), Number(time[2]), Number(time[3] ?? 0), 0) <= now ? at.getTime() : at.setDate(at.getDate() - 1)
@@ -64,7 +67,7 @@ export function TimeBar({ moments: m, move, since, now }: { moments: Moments; mo
   const go = (at?: number) => move(around({ ...m, at }, now()))
   const typed = (e: SubmitEvent) => {
     e.preventDefault()
-    const form = e.currentTarget as HTMLFormElement, at = parseMoment(text(new FormData(form), 'moment'), now())
+    const form = e.currentTarget as HTMLFormElement, at = parseMoment(text(new FormData(form), 'moment').replace(/ ago$/, ''), now())
     if (!(at > 0)) return announce('Invalid time. Enter a duration (10m, 2h), a time of day (14:32) or a date (2026-12-24 14:32).')
     go(at < now() ? at : undefined)
     form.reset()

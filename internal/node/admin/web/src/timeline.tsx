@@ -1,6 +1,6 @@
 // The timeline: past alarms, node changes, versions of the settings and admin actions.
 import { alarmLink } from './alarms'
-import { withQuery } from './client'
+import { type Schema, withQuery } from './client'
 import { useList } from './data'
 import { sentence } from './format'
 import { useHasRole } from './me'
@@ -8,16 +8,7 @@ import { Pagination } from './queues'
 import { href, type Route, setQuery } from './route'
 import { ErrorMessage, Head, PartialNote, Table, Time } from './ui'
 
-interface TimelineEvent {
-  time: string
-  kind: string
-  code?: string
-  severity?: 'critical' | 'warning'
-  subject?: string
-  text: string
-  nodes?: string[]
-  impact?: { text: string }
-}
+type TimelineEvent = Schema<'TimelineEvent'>
 
 const kinds: Record<string, string> = { alarm: 'Alarm', node: 'Node', backlog: 'Deleted backlog', config: 'Settings', admin: 'Admin action' }
 
@@ -29,7 +20,7 @@ function linkOf(e: TimelineEvent): string | undefined {
 function Description({ e }: { e: TimelineEvent }) {
   const to = linkOf(e)
   const text = e.code && !e.severity ? `alarm ${e.code} cleared` : e.text
-  return <>{e.subject && <>{to ? <a class="within" href={to}>{e.subject}</a> : <b>{e.subject}</b>}{e.code ? ': ' : ' '}</>}<span class={e.kind === 'admin' ? 'mono' : undefined}>{text}</span>{e.impact && <p class="quiet">{sentence(e.impact.text)}</p>}</>
+  return <>{e.subject && <>{to ? <a class="within" href={to}>{e.subject}</a> : <b>{e.subject}</b>}{e.code ? ': ' : ' '}</>}<span class={e.kind === 'admin' ? 'mono' : undefined}>{text}</span>{e.impact?.text && <p class="quiet">{sentence(e.impact.text)}</p>}</>
 }
 
 export function Timeline({ route }: { route: Route }) {

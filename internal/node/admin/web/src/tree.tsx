@@ -1,9 +1,9 @@
 // The tree of topics in the message history, with each topic's last value at one time or at two compared times.
 import { useRef, useState } from 'preact/hooks'
-import { callApi, withQuery } from './client'
+import { callApi, collect, withQuery } from './client'
 import { bytes, count, duration } from './format'
 import { type Branch, iso, type Tree, useLatest } from './past'
-import { copyRows, difference, mainPath, pathsOf, summary, textOf } from './payload'
+import { copyRows, difference, encodingOf, mainPath, pathsOf, summary, textOf } from './payload'
 import type { Series } from './plot'
 import { type Query, selectedTenant, setQuery } from './route'
 import { rootOf, splitName } from './tenancy'
@@ -145,13 +145,17 @@ interface Props {
   plot: (list: Series[]) => void
 }
 
+const changeOf = (before?: Branch, after?: Branch) => (before?.unknown || after?.unknown ? 'unknown' : after?.expired && before?.message ? 'expired' : difference(before?.message, after?.message))
+
+const maxExported = 50_000 // topics
+
 export function TopicTree({ seen, stale, scope, topic, link, plotted, plot }: Props) {
   const [differing, setDiffering] = useState(false)
   const at = seen.at ?? Date.parse(seen.now), compared = seen.versus !== undefined
   const other = new Map(seen.other?.map((b) => [b.topic, b]))
   const sides = [{ at, of: (b?: Branch) => b }]
   if (compared) sides.splice(seen.versus! <= at ? 0 : 1, 0, { at: seen.versus!, of: (b) => b && other.get(b.topic) }) // earlier time first
-  const change = (b?: Branch) => sides.some((s) => s.of(b)?.unknown) ? 'unknown' : sides[1].of(b)?.expired && sides[0].of(b)?.message ? 'expired' : difference(sides[0].of(b)?.message, sides[1].of(b)?.message)
+  const change = (b?: Branch) => changeOf(sides[0].of(b), sides[1].of(b))
   const branches = compared && differing ? seen.items.filter((b) => b.below || change(b)) : seen.items
   const [toggled, setToggled] = useState(new Map<string, boolean>())
   const all = rowsOf(branches, seen.under)
@@ -177,23 +181,29 @@ export function TopicTree({ seen, stale, scope, topic, link, plotted, plot }: Pr
       : { head: seen.at === undefined ? 'Age' : 'Age at that time', num: true, wide: true, cell: ({ branch: b }) => b?.message?.time && <time class="quiet" dateTime={b.message.time} title={moment(Date.parse(b.message.time))}>{duration((at - Date.parse(b.message.time)) / 1000)}</time> },
     { head: 'Plot', num: true, cell: box },
   ]
-  const copy = () => copyRows([
-    ['topic', ...sides.flatMap((s) => (compared ? [`time as of ${iso(s.at)}`, `payload as of ${iso(s.at)}`] : ['time', 'payload']))],
-    ...branches.filter((b) => b.known).map((b) => [b.topic, ...sides.map((s) => s.of(b)).flatMap((x) => (x?.unknown || x?.expired ? [x.unknown ? 'unknown' : 'expired', undefined] : [x?.message?.time, x?.message && textOf(x.message)]))]),
-  ])
+  const copy = async () => { // all topics in the scope, not only this page
+    const lists = await Promise.all(sides.map((s) => collect<Branch>(withQuery('history/topics', { ...scope, after: undefined, depth: 0, limit: 1000, at: iso(s.at) }), maxExported)))
+    const values = lists.map(({ items }) => new Map(items.map((b) => [b.topic, b])))
+    const topics = [...values[0].keys()].filter((t) => values.some((v) => v.get(t)?.known) && !(compared && differing && !changeOf(values[0].get(t), values[1].get(t))))
+    const cells = (b?: Branch) => (b?.unknown || b?.expired ? [b.unknown ? 'unknown' : 'expired', '', ''] : [b?.message?.time, b?.message && textOf(b.message), b?.omitted ? 'omitted' : encodingOf(b?.message)])
+    const head = sides.flatMap((s) => ['time', 'payload', 'encoding'].map((name) => (compared ? `${name} as of ${iso(s.at)}` : name)))
+    const result = await copyRows([['topic', ...head], ...topics.map((t) => [t, ...values.flatMap((v) => cells(v.get(t)))])])
+    return result + (lists.some((l) => l.next) ? ` They cover only the first ${count(maxExported)} topics.` : '')
+  }
+  const isPartial = !!(scope.after || seen.next)
   return (
     <section class={compared ? 'tree compared' : 'tree'} aria-label="Topic tree" aria-busy={stale}>
       <div class="head">
         <Breadcrumbs under={seen.under} to={down} />
         <div class="actions">
-          {compared && <label class="check"><input type="checkbox" name="differing" checked={differing} onChange={() => setDiffering(!differing)} /> Only changes</label>}
+          {compared && <label class="check"><input type="checkbox" name="differing" checked={differing} onChange={() => setDiffering(!differing)} /> Only changes{isPartial && ' on this page'}</label>}
           <Search given={scope.contains} />
-          <ActionButton label="Copy as CSV" disabled={!branches.some((b) => b.known)} run={copy} />
+          <ActionButton label="Copy as CSV" disabled={seen.items.length === 0} run={copy} />
         </div>
       </div>
-      <Table label="Topics" rows={rows} id={(r) => r.topic} columns={columns} empty={seen.items.length ? 'No changes.' : scope.contains || scope.under ? 'No matching topics in the message history.' : emptyHistory} />
+      <Table label="Topics" rows={rows} id={(r) => r.topic} columns={columns} empty={seen.items.length ? (isPartial ? 'No changes on this page. Copy as CSV compares all pages.' : 'No changes.') : scope.contains || scope.under ? 'No matching topics in the message history.' : emptyHistory} />
       {seen.gaps?.map((g) => <p class="quiet" role="status" key={g.cause}>Topics may be missing: {g.detail}.</p>)}
-      {(scope.after || seen.next) && <p class="more">{scope.after && <a href={link({ after: undefined })}>First page</a>}{seen.next && <a href={link({ after: seen.next })}>Next page</a>}</p>}
+      {isPartial && <p class="more">{scope.after && <a href={link({ after: undefined })}>First page</a>}{seen.next && <a href={link({ after: seen.next })}>Next page</a>}</p>}
     </section>
   )
 }

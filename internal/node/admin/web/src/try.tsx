@@ -42,6 +42,7 @@ function Client({ listeners }: { listeners: Listener[] }) {
   const connection = useRef<Connection>(undefined)
   const [state, setState] = useState<'off' | 'wanted' | 'on'>('off')
   const [log, setLog] = useState<Entry[]>([])
+  const [suggestedId] = useState(() => 'page-' + Math.random().toString(36).slice(2, 8))
   const n = useRef(0)
   const add = (e: Partial<Entry>) => setLog((old) => [{ n: n.current++, at: new Date().toISOString(), ...e }, ...old].slice(0, maxEntries))
   useEffect(() => () => connection.current?.close(), [])
@@ -57,10 +58,11 @@ function Client({ listeners }: { listeners: Listener[] }) {
       <form class="filters" onSubmit={(e) => { e.preventDefault(); connect(new FormData(e.currentTarget)) }}>
         <Field label="Listener"><select name="url" disabled={state !== 'off'}>{listeners.map((l) => <option key={l.name} value={address(l)}>{address(l)}</option>)}</select></Field>
         <Field label="Version"><select name="version" disabled={state !== 'off'}><option value="5">MQTT 5.0</option><option value="4">MQTT 3.1.1</option></select></Field>
-        <Field label="Client ID"><Input name="id" defaultValue={'page-' + Math.random().toString(36).slice(2, 8)} disabled={state !== 'off'} required /></Field>
+        <Field label="Client ID"><Input name="id" defaultValue={suggestedId} disabled={state !== 'off'} required /></Field>
         <Field label="Username"><Input name="user" disabled={state !== 'off'} /></Field>
         <Field label="Password"><input name="password" type="password" disabled={state !== 'off'} autocomplete="off" /></Field>
-        {state === 'off' ? <button class="main">Connect</button> : <button type="button" onClick={() => connection.current?.close()}>Disconnect</button>}
+        {/* Without the keys, a click on Disconnect would turn that button into Connect, and submit the form. */}
+        {state === 'off' ? <button key="connect" class="main">Connect</button> : <button key="disconnect" type="button" onClick={() => connection.current?.close()}>Disconnect</button>}
       </form>
       {state === 'on' && <SubscribeAndPublish connection={connection.current!} add={(text) => add({ text })} />}
       <Section title="Activity log">
@@ -102,7 +104,7 @@ function SubscribeAndPublish({ connection, add }: { connection: Connection; add:
           e.preventDefault()
           const form = new FormData(e.currentTarget), filter = text(form, 'filter')
           const leave = (e.submitter as HTMLButtonElement | null)?.value === 'leave'
-          add(leave ? `Unsubscribed from ${filter}: ${await connection.unsubscribe(filter)}.` : `Subscribed to ${filter}: ${await connection.subscribe(filter, Number(text(form, 'qos')) as QoS)}.`)
+          add(leave ? `Unsubscribe from ${filter}: ${await connection.unsubscribe(filter)}.` : `Subscribe to ${filter}: ${await connection.subscribe(filter, Number(text(form, 'qos')) as QoS)}.`)
         }}
       >
         <Field label="Topic filter"><Input name="filter" defaultValue="#" required /></Field>
@@ -116,7 +118,7 @@ function SubscribeAndPublish({ connection, add }: { connection: Connection; add:
           e.preventDefault()
           const form = new FormData(e.currentTarget), topic = text(form, 'topic')
           const user = text(form, 'user').split(',').map((p) => p.split('=')).filter(([key]) => key.trim()).map(([key, ...value]): [string, string] => [key.trim(), value.join('=').trim()])
-          add(`Published to ${topic}: ${await connection.publish(topic, String(form.get('payload')), Number(text(form, 'qos')) as QoS, form.has('retain'), user)}.`)
+          add(`Publish to ${topic}: ${await connection.publish(topic, String(form.get('payload')), Number(text(form, 'qos')) as QoS, form.has('retain'), user)}.`)
         }}
       >
         <Field label="Topic"><Input name="topic" defaultValue="greetings/page" required /></Field>

@@ -1,11 +1,11 @@
 // UI components shared by all views.
 import type { ComponentChildren, ComponentProps } from 'preact'
-import { useEffect, useId, useLayoutEffect, useRef, useState } from 'preact/hooks'
+import { useEffect, useId, useRef, useState } from 'preact/hooks'
 import { Failure } from './client'
 import { refresh } from './data'
 import { duration, fullTime, sentence, shortTime } from './format'
 
-type Children = { children?: ComponentChildren }
+export type Children = { children?: ComponentChildren }
 
 /** The heading of a view, with an optional back link and action buttons on the right. */
 export function Head({ title, trail, children }: Children & { title: string; trail?: [string, string] }) {
@@ -91,13 +91,12 @@ const advice: Record<string, string> = {
   unknown: 'Check whether the operation succeeded before you retry.',
   full: 'Consume from the queue, or purge it.',
   quota: 'Delete unused queues, or raise queues.max_queues.',
-  conflict: 'Reload the page to see the current state.',
   too_large: 'Reduce the size of the request.',
 }
 
 export function ErrorMessage({ failure }: { failure?: Failure }) {
   if (!failure) return null
-  return <p class="trouble" role="alert">{sentence(failure.message)} {advice[failure.code]}</p>
+  return <p class="trouble" role="alert">{sentence(failure.message)} {advice[failure.code]} {failure.shownFrom && `The data shown is from ${shortTime(failure.shownFrom)}.`}</p>
 }
 
 /** Warns that a result lacks the data of the given nodes. */
@@ -124,7 +123,10 @@ export function Announcements() {
 export function useAction() {
   const [busy, setBusy] = useState(false)
   const [failure, setFailure] = useState<Failure>()
+  const running = useRef(false) // a double click comes before the next render
   const act = async (f: () => Promise<string | undefined>) => {
+    if (running.current) return false
+    running.current = true
     setBusy(true)
     setFailure(undefined)
     try {
@@ -135,62 +137,12 @@ export function useAction() {
       setFailure(e instanceof Failure ? e : new Failure(String(e), 0))
       return false
     } finally {
+      running.current = false
       setBusy(false)
       refresh()
     }
   }
-  return { busy, failure, act }
-}
-
-type DialogProps = Children & {
-  title: string; verb?: string; typed?: string; danger?: boolean; run?: (form: FormData) => Promise<string | undefined>
-  wide?: boolean
-  actions?: ComponentChildren // further buttons in the footer
-  explain?: (failure: Failure) => ComponentChildren // replaces the default error message
-}
-
-/** A button that opens a dialog. */
-export function DialogButton({ label, main, disabled, ...question }: DialogProps & { label: string; main?: boolean; disabled?: boolean }) {
-  const [open, setOpen] = useState(false)
-  return (
-    <>
-      <button type="button" class={main ? 'main' : question.danger ? 'destructive' : undefined} disabled={disabled} onClick={() => setOpen(true)}>{label}</button>
-      {open && <Dialog {...question} closed={() => setOpen(false)} />}
-    </>
-  )
-}
-
-/**
- * A modal form. verb labels the submit button, and run performs the action and returns the message to announce, or undefined to keep the form open.
- * Without them, the dialog has no submit button.
- * For destructive actions, set typed to the text that the user must enter to confirm.
- */
-export function Dialog({ title, verb, typed, danger, run, wide, actions, explain, closed, children }: DialogProps & { closed: () => void }) {
-  const dialog = useRef<HTMLDialogElement>(null)
-  const [text, setText] = useState('')
-  const { busy, failure, act } = useAction()
-  const id = useId()
-  useLayoutEffect(() => dialog.current?.showModal(), []) // open before paint, so that the next keystroke goes to the dialog
-  const submit = async (e: SubmitEvent) => {
-    e.preventDefault()
-    const form = new FormData(e.currentTarget as HTMLFormElement)
-    if (run && await act(() => run(form))) dialog.current?.close()
-  }
-  return (
-    <dialog ref={dialog} class={wide ? 'large' : undefined} aria-labelledby={id} onClose={closed}>
-      <form onSubmit={submit}>
-        <h2 id={id}>{title}</h2>
-        {children}
-        {typed && <Field label={<>Type <b>{typed}</b> to confirm</>}><Input name="typed" value={text} onInput={(e) => setText(e.currentTarget.value)} /></Field>}
-        {failure && explain ? explain(failure) : <ErrorMessage failure={failure} />}
-        <footer>
-          {actions}
-          <button type="button" onClick={() => dialog.current?.close()}>Cancel</button>
-          {verb && <button class={danger ? 'danger' : 'main'} disabled={busy || (typed !== undefined && text !== typed)}>{verb}</button>}
-        </footer>
-      </form>
-    </dialog>
-  )
+  return { busy, failure, act, dismiss: () => setFailure(undefined) }
 }
 
 /** A button that runs an action without confirmation and shows any error next to it. */
