@@ -211,3 +211,13 @@ func TestPublishesShareAConnectionAndAnAuditEntry(t *testing.T) {
 		t.Errorf("20 publishes have used %d clients", n)
 	}
 }
+
+func TestExpiredCommandIsNotSentAgain(t *testing.T) {
+	r := newRigWithoutRules(t)
+	silent := r.joinDevice("anna", "d")
+	r.startRequest("", `"topic": "commands/d", "client": "d", "payload": "unlock", "wait": "acknowledged", "timeout": "1s"`)("timed_out")
+	silent.Close()
+	time.Sleep(time.Second) // an expiry interval has whole seconds
+	r.expectStatus("", `POST messages {"topic": "commands/d", "payload": "next"}`, http.StatusOK)
+	r.join(wire.Connect{ClientID: "d", Username: new("anna"), Password: new("anna")}).Deliver("commands/d", "next")
+}

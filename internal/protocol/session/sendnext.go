@@ -65,7 +65,8 @@ func (s *Session) Next(now int64) (Delivery, *message.Message, bool) {
 
 // retransmit returns the next message that was already in flight when the connection began. Expired
 // messages are retransmitted too, because expiry applies only before delivery starts
-// ([MQTT-3.3.2-5]).
+// ([MQTT-3.3.2-5]). The exception is a watched QoS 1 message: its sender relies on the deadline,
+// and learns of the drop.
 func (s *Session) retransmit(now int64) (Delivery, *message.Message, bool) {
 	o := s.out
 	id := o.resend
@@ -76,6 +77,10 @@ func (s *Session) retransmit(now int64) (Delivery, *message.Message, bool) {
 	}
 	if o.used >= s.window || sl.awaitsClaim() || sl.isPagedOut() {
 		return Delivery{}, nil, false
+	}
+	if sl.qos == 1 && !o.reattached && sl.m.IsWatched() && sl.isExpired(now) {
+		s.discard(id, sl, drop.Unacknowledged)
+		return Delivery{QoS: 1}, nil, true
 	}
 	var d Delivery
 	if !s.preparePublish(now, &sl.outboundMessage, id, &d) {
