@@ -158,3 +158,12 @@ func TestProvisionerStaysInItsScope(t *testing.T) {
 	r.expectStatus(token, "DELETE users/c1?purge=true", http.StatusForbidden)
 	r.expectStatus(token, "DELETE users/c1", http.StatusOK)
 }
+
+func TestProvisionerCannotClaimAPatternOfUsernames(t *testing.T) {
+	r := newReviewRig(t, func(r *reviewRig, c *config.Config) {
+		c.Access.Rules = r.write("rules.yaml", `rules: [{users: "backend-*", allow: all}, {users: "*", allow: publish}, {users: "c-*", groups: chargers, allow: all}]`)
+	})
+	token := r.requestToken(`POST keys/k {"role": "provisioner", "groups": ["chargers"]}`)
+	r.expectStatus(token, `PUT users/backend-2 {"password": "x", "groups": ["chargers"]}`, http.StatusForbidden)
+	r.expectStatus(token, `PUT users/c-2 {"password": "x", "groups": ["chargers"]}`, http.StatusOK)
+}

@@ -17,6 +17,7 @@ type Set struct {
 	firstUserRule string              // see FirstUserRule
 	namesGroups   bool
 	namedUsers    map[string]bool
+	userPatterns  []string // those that alone grant more than every user has
 
 	common ruleTrie // rules that apply to all clients
 	// byUser maps a username to the indexes of the rules whose only client condition is that exact
@@ -66,6 +67,9 @@ func New(list []*Rule, groups map[string][]string) *Set {
 	for i, r := range list {
 		for _, name := range r.Users {
 			s.namedUsers[name] = true
+			if r.Allow && len(r.Groups) == 0 && hasStar(name) && name != "*" {
+				s.userPatterns = append(s.userPatterns, name)
+			}
 		}
 		s.goAuth = s.goAuth || r.goAuth
 		s.namesGroups = s.namesGroups || len(r.Groups) > 0
@@ -107,8 +111,11 @@ func hasStar(pattern string) bool { return strings.Contains(pattern, "*") }
 // is none. Such a rule works only if the node authenticates clients.
 func (s *Set) FirstUserRule() string { return s.firstUserRule }
 
-// NamesUser reports whether a rule or a group of the rules has exactly this username.
-func (s *Set) NamesUser(name string) bool { return s.namedUsers[name] || s.groups[name] != nil }
+// NamesUser reports whether a rule or a group of the rules has this username, or a rule grants
+// permissions to a pattern that matches it.
+func (s *Set) NamesUser(name string) bool {
+	return s.namedUsers[name] || s.groups[name] != nil || matchAny(s.userPatterns, name)
+}
 
 // NamesGroups reports whether any rule selects its clients by group.
 func (s *Set) NamesGroups() bool { return s.namesGroups }

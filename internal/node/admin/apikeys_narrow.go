@@ -146,7 +146,7 @@ func (a *api) editUsers(ctx context.Context, names []string, change func(*users.
 			if u := f.Find(name); u != nil && !scope.Has(u) {
 				return forbidden("the user %s is outside the groups or the tenant of this key", name)
 			} else if u == nil && a.Rules.NamesUser(name) { // the name alone would grant rights
-				return forbidden("the ACL rules name the user %s, so only an admin can create it", name)
+				return forbidden("the ACL rules name the user %s, so only an admin can create it; the rules must select this key's users by group", name)
 			}
 		}
 		if err := change(f); err != nil {
