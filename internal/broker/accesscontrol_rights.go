@@ -18,8 +18,9 @@ import (
 
 var errDenied = &mqtt.Error{Code: mqtt.NotAuthorized, Reason: "a publish or subscription was denied (access.authorization.on_denial is disconnect)"}
 
+// disconnectsOnDenial is false for the connection of an API key, which unrelated requests share.
 func (c *Connection) disconnectsOnDenial() bool {
-	return c.b.limits.Load().DisconnectOnDenial && !c.b.isOwnClient(c.client.id())
+	return c.b.limits.Load().DisconnectOnDenial && c.listener != access.KeyListener && !c.b.isOwnClient(c.client.id())
 }
 
 // IgnorableWillError is an error from Rights.Publish for a will message. If Lenient returns true,

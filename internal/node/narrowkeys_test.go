@@ -167,3 +167,15 @@ func TestProvisionerCannotClaimAPatternOfUsernames(t *testing.T) {
 	r.expectStatus(token, `PUT users/backend-2 {"password": "x", "groups": ["chargers"]}`, http.StatusForbidden)
 	r.expectStatus(token, `PUT users/c-2 {"password": "x", "groups": ["chargers"]}`, http.StatusOK)
 }
+
+func TestDenialDoesNotDisconnectAKey(t *testing.T) {
+	r := newReviewRig(t, func(r *reviewRig, c *config.Config) {
+		c.Access.Rules, c.Access.Authorization.OnDenial = r.write("rules.yaml", appRules), "disconnect"
+	})
+	r.putUser("app", `"groups": []`)
+	token := r.requestToken(`POST keys/app {"role": "user", "user": "app"}`)
+	body := r.expectStatus(token, `POST message-batches {"messages": [{"topic": "other"}, {"topic": "state/a"}]}`, http.StatusOK)
+	if strings.Count(body, `"rejected"`) != 1 || strings.Contains(body, "unknown") {
+		t.Error(body)
+	}
+}
