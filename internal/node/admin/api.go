@@ -96,6 +96,7 @@ func newAPI(o Options, mux *router) *api {
 		RejectUnknownQueryParameters: true,
 	})
 	a.huma.OpenAPI().Components.Schemas.RegisterTypeAlias(reflect.TypeFor[catalog.QueueSettings](), reflect.TypeFor[settings]())
+	a.huma.OpenAPI().Components.Schemas.RegisterTypeAlias(reflect.TypeFor[adminapi.Point](), reflect.TypeFor[*float32]())
 	a.registerNodeEndpoints()
 	a.registerLoginEndpoints()
 	a.registerSignOnEndpoints()
