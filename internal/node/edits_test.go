@@ -108,8 +108,8 @@ func TestGroupBacklogCanBeRead(t *testing.T) {
 	r := newReviewRig(t, nil)
 	worker := r.joinDevice("anna", "worker")
 	worker.Subscribe("$share/g/jobs", 1)
-	r.expectStatus("", `POST messages {"topic": "jobs", "payload": "first job"}`, http.StatusOK)
-	r.expectText("", "GET shared-groups/messages?name=$share/g/jobs", http.StatusOK, "first job", `"levels":"jobs"`)
+	r.expectStatus("", `POST messages {"topic": "jobs", "payload": "first job", "properties": {"content_type": "text/plain"}}`, http.StatusOK)
+	r.expectText("", "GET shared-groups/messages?name=$share/g/jobs", http.StatusOK, "first job", "text/plain", `"levels":"jobs"`)
 }
 
 func TestConnectionTestFailsOnAnUnknownPath(t *testing.T) {

@@ -8,6 +8,7 @@ import (
 	"time"
 	"unicode/utf8"
 
+	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/internal/node/adminauth"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
@@ -66,6 +67,11 @@ func (a *api) peekQueue(q *queues.Queue, in *PeekParams) (page adminapi.Page[adm
 	}
 	page.Items = make([]adminapi.Message, 0, len(list))
 	for i := range list {
+		if catalog.IsBacklog(q.Name) {
+			var m message.Message
+			queues.ReadBacklogMessage(&m, &list[i].Message)
+			list[i].Message.Props = message.AppendWithoutPath(nil, m.Props)
+		}
 		page.Items = append(page.Items, a.describeQueueMessage(in.Partition, &list[i]))
 	}
 	if s := p.Status(); next < s.End {
