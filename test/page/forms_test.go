@@ -327,3 +327,16 @@ func TestLoginOutlastsItsNode(t *testing.T) {
 	p.signInWithToken(token)
 	p.sees("anna, viewer")
 }
+
+func TestQuotaFormShowsTheLimitsInEffect(t *testing.T) {
+	s := start(t)
+	s.callAPI("PUT", "users/anna", `{"password": "anna", "tenant": "delta"}`)
+	s.callAPI("POST", "config", `{"confirm": true, "set": {"quotas.all.tenants": "*", "quotas.all.tenant.max_connections": "2",
+		"quotas.gold.tenants": "gamma,delta", "quotas.gold.tenant.max_connections": "50"}}`)
+	p := open(t, s.url, "/tenants/delta")
+	p.presses("Edit quota…")
+	p.sees("applies to all of its tenants: gamma, delta")
+	p.types("max_queues", "3")
+	p.applies()
+	p.sees("max_queues gold", "50 per session node")
+}

@@ -163,8 +163,7 @@ func TestTenantSelector(t *testing.T) {
 	p.saveScreenshots("retained-of-tenant")
 	p.presses("Clear…")
 	p.types("filter", "#")
-	p.types("typed", "clear\r")
-	p.sees("1 retained messages cleared")
+	p.confirms("Clear", "deletes 1 retained message", "1 retained message cleared")
 	p.selects("tenant", "globex")
 	p.sees("garden /")
 }

@@ -3,7 +3,7 @@ import { type ComponentChildren, createContext } from 'preact'
 import { useContext, useEffect, useId, useLayoutEffect, useRef, useState } from 'preact/hooks'
 import { Failure } from './client'
 import { sentence } from './format'
-import { type Children, ErrorMessage, Field, Input, useAction } from './ui'
+import { announce, type Children, ErrorMessage, Field, Input, useAction } from './ui'
 
 /** The state of a submission. */
 export interface Attempt {
@@ -77,7 +77,8 @@ export function Conflict({ failure }: { failure: Failure }) {
   const editor = useContext(Editor)
   const [changes, setChanges] = useState<string[]>([])
   const ref = useVisible<HTMLDivElement>(changes)
-  useEffect(() => { editor?.compare().then(setChanges, (e: Failure) => setChanges([sentence(e.message)])) }, [failure])
+  // If the value is gone, so is the row that holds this dialog.
+  useEffect(() => { editor?.compare().then(setChanges, (e: Failure) => announce(`Nothing was saved. ${sentence(e.message)}`)) }, [failure])
   return (
     <div ref={ref} class="outcome failed" role="alert">
       <p>{sentence(failure.message)}</p>

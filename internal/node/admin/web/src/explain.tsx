@@ -55,10 +55,11 @@ function Question({ route }: { route: Route }) {
   const [client, filter, payload, at] = names.map((name) => route.query.get(name) ?? '')
   const isAsked = Boolean(client || filter || payload || at)
   const time = at && Date.parse(at.includes('-') ? at.replace(' ', 'T') : `${new Date().toDateString()} ${at}`)
+  const isAddress = !filter && /^(\d+\.){3}\d+$|^[\da-f:]*::[\da-f:]*$|^([\da-f]+:){7}[\da-f]+$/i.test(client)
   const invalid = at && !time ? new Failure(`${at} is not a valid time`, 400) : undefined
   // Without a time or a payload, a client and a topic ask whether the next message would arrive.
   const subject = client && !payload && !at ? { topic: globalTopic(filter) } : { filter: globalTopic(filter || '#'), payload, at: time ? new Date(time).toISOString() : undefined }
-  const query = { client: globalClient(client), ...subject, node: nodeOf(route), utc_offset: -new Date().getTimezoneOffset() }
+  const query = { client: isAddress ? client : globalClient(client), ...subject, node: nodeOf(route), utc_offset: -new Date().getTimezoneOffset() }
   const { data, failure = invalid } = useData<Schema<'Findings'>>(isAsked && !invalid ? withQuery('explain', query) : undefined)
   return (
     <>

@@ -113,6 +113,7 @@ export function DeadLetters({ name, total, route }: { name: string; total: numbe
           >
             <p>Deletes the selected messages from {dead}. This cannot be undone.</p>
           </DialogButton>
+          {chosen.size > 0 && <button type="button" onClick={() => choose(new Map())}>Clear selection</button>}
           <a href={href(['queues', dead])}>{dead}</a>
         </div>
       )}

@@ -19,7 +19,8 @@ export function Preview({ path, yaml }: { path: string; yaml: string }) {
   }
   const copy = async () => {
     try {
-      await navigator.clipboard.writeText('out:\n' + editor.current!.value.replace(/^(?=.)/gm, '  '))
+      const routes = editor.current!.value
+      await navigator.clipboard.writeText(/^out:/m.test(routes) ? routes : 'out:\n' + routes.replace(/^(?=.)/gm, '  '))
       return 'YAML copied.'
     } catch {
       editor.current!.select()

@@ -208,7 +208,7 @@ function Actions({ t, deleting }: { t: Detail; deleting: { current: boolean } })
   }
   return (
     <>
-      {hasRole('admin') && <QuotaButton tenant={name} />}
+      {hasRole('admin') && <QuotaButton tenant={name} inEffect={t.limits.map((l) => l.quota)} />}
       {hasRole('operator') && (t.state === 'suspended'
         ? <ActionButton label="Resume" run={resume} />
         : (
