@@ -30,7 +30,7 @@ func (b *Broker) leave(w *Worker, c *Client, reason LeaveReason) (left disconnec
 	if reason != SessionOffline {
 		for s := range c.sess.All() {
 			b.removeRoute(s)
-			if ends {
+			if ends || c.sess.ExpiryInterval() == 0 { // such a session does not survive a move
 				w.recordSubscription(history.Unsubscribed, s)
 			}
 		}

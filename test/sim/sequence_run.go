@@ -553,6 +553,9 @@ func (r *sequenceRun) finish() {
 	if r.hasViolation() {
 		return
 	}
+	if r.plan.History {
+		r.checkExplanations()
+	}
 	dropped := 0
 	for _, m := range r.nodes {
 		for _, count := range m.node.ReadMetrics().Dropped {

@@ -9,6 +9,7 @@ import (
 	"net/url"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/millrace-mq/millrace/internal/broker/insight"
 	"github.com/millrace-mq/millrace/internal/node/adminapi"
@@ -63,7 +64,6 @@ func (e *Explainer) explainClient(id, topic string) error {
 			e.addFinding("Note: %s.", f.Message)
 		}
 		e.describeMissingSession(id, page.Items)
-		e.explainBans(&adminapi.Client{ID: id})
 		e.explainHandshakes()
 		return nil
 	}
@@ -123,6 +123,20 @@ func (e *Explainer) explainUnnamedRefusals() (found bool) {
 	return len(unnamed) > 0
 }
 
+// explainRecentCrash adds a finding if a node has lost its records of the last hour.
+func (e *Explainer) explainRecentCrash() (found bool) {
+	var page adminapi.Page[adminapi.TimelineEvent]
+	_ = e.Get("/api/v1/timeline?kind=node", &page) // for example, a tenant's key cannot read it
+	i := slices.IndexFunc(page.Items, func(x adminapi.TimelineEvent) bool {
+		return x.Severity != "" && time.Since(parseAPITime(x.Time)) < time.Hour
+	})
+	if i >= 0 {
+		x := &page.Items[i]
+		e.addFinding("Whether it was connected or refused earlier is unknown: at %s, %s %s.", e.formatTime(x.Time), x.Subject, x.Text)
+	}
+	return i >= 0
+}
+
 // explainPublish adds a finding if the ACL rules keep the client from publishing to topic. MQTT
 // 3.1.1 cannot tell the client so.
 func (e *Explainer) explainPublish(topic string) {
@@ -169,7 +183,12 @@ func (e *Explainer) describeMissingSession(name string, refusals []adminapi.Refu
 	}
 	e.describeConnections()
 	e.describeRefusals(refusals)
-	if len(refusals) == 0 && len(e.Connections) == 0 && (strings.HasPrefix(name, "$") || !e.explainUnnamedRefusals()) {
+	isBanned := e.explainBans(&adminapi.Client{ID: name})
+	switch {
+	case isBanned || len(refusals)+len(e.Connections) > 0:
+	case strings.HasPrefix(name, "$"):
+		e.addFinding("%s", none)
+	case !e.explainUnnamedRefusals() && !e.explainRecentCrash():
 		e.addFinding("%s", none)
 	}
 }

@@ -107,7 +107,7 @@ func (e *Explainer) explainReceivers(client string) error {
 // client is empty, is known to match.
 func (e *Explainer) describeNoSubscriber(client, doubt string) {
 	whose := strings.TrimSuffix(" for "+printable(client), " for ")
-	if doubt == "" {
+	if n := e.Message.Receivers; doubt == "" || n != nil && *n == 0 {
 		e.addFinding("Found no matching subscription%s, either now or at publish time.", whose)
 		return
 	}

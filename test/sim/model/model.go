@@ -35,6 +35,7 @@ const (
 	RuleWill       = "will"
 	RuleRetries    = "retries"
 	RuleSettings   = "settings"
+	RuleExplain    = "explain"
 )
 
 // never is the end of something that has not ended.
