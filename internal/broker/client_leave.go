@@ -30,8 +30,10 @@ func (b *Broker) leave(w *Worker, c *Client, reason LeaveReason) (left disconnec
 	if reason != SessionOffline {
 		for s := range c.sess.All() {
 			b.removeRoute(s)
-			if ends || c.sess.ExpiryInterval() == 0 { // such a session does not survive a move
+			if ends {
 				w.recordSubscription(history.Unsubscribed, s)
+			} else if c.sess.ExpiryInterval() == 0 { // such a session does not survive a move
+				b.recordSubscription(-1, b.clock.Now(), history.Unsubscribed, s)
 			}
 		}
 		c.cancelAllRetained()

@@ -144,8 +144,14 @@ func rewindOf(s *subscription) *historyRewind {
 // recordSubscription records that a subscription was added or removed. Queue subscriptions are not
 // recorded.
 func (w *Worker) recordSubscription(kind history.ClientEventKind, s *subscription) {
-	if r := w.b.history.recorder; r != nil && leaseSourceOf(s) == nil {
-		r.RecordEvent(w.index, w.turn.Now(), owner(s).id(), &history.ClientEvent{Kind: kind, Filter: s.Filter, QoS: s.QoS, NoLocal: s.NoLocal})
+	w.b.recordSubscription(w.index, w.turn.Now(), kind, s)
+}
+
+// recordSubscription is Worker.recordSubscription for any goroutine. loop is -1 outside the event
+// loops.
+func (b *Broker) recordSubscription(loop int, now int64, kind history.ClientEventKind, s *subscription) {
+	if r := b.history.recorder; r != nil && leaseSourceOf(s) == nil {
+		r.RecordEvent(loop, now, owner(s).id(), &history.ClientEvent{Kind: kind, Filter: s.Filter, QoS: s.QoS, NoLocal: s.NoLocal})
 	}
 }
 
