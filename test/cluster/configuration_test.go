@@ -54,7 +54,7 @@ func TestClusterSettings(t *testing.T) {
 		device.Join(persistent)
 		device.Subscribe("commands", 1)
 		device.Leave()
-		no.mustRun(t, 0, true, "config set limits.max_queued_messages=100 "+orders+"max_depth=100", "applied version 2")
+		no.mustRun(t, 0, true, "config set limits.max_queued_messages=100 "+orders+"max_depth=200", "applied version 2")
 		no.publishNumbered(t, 2, "commands", 50)
 		device = wire.Dial(t, wire.TCP, no.addr(1), wire.V5, "device")
 		device.Join(persistent)
@@ -68,7 +68,7 @@ func TestClusterSettings(t *testing.T) {
 		no.up(2)
 		no.awaitOutput(t, 2, "queue list -o json", `"messages":50`)
 		no.mustRun(t, 2, true, "reload")
-		no.mustRun(t, 2, true, "config export", "Version 2", "max_depth: 100")
+		no.mustRun(t, 2, true, "config export", "Version 2", "max_depth: 200")
 	})
 	t.Run("a loss needs a confirmation", func(t *testing.T) {
 		no.mustRun(t, 1, false, "config rollback", "drops 40 messages of orders", "--yes")
@@ -85,7 +85,7 @@ func TestClusterSettings(t *testing.T) {
 	t.Run("an unapplied file raises an alarm", func(t *testing.T) {
 		no.kill(2)
 		no.list[2].Set("limits.max_queued_messages=77")
-		no.list[2].Set(orders + "max_depth=100")
+		no.list[2].Set(orders + "max_depth=200")
 		no.up(2)
 		no.awaitOutput(t, 0, "status", "config_unapplied", "limits.max_queued_messages")
 		no.mustRun(t, 2, true, "config apply --confirm-risks", "100 -> 77", "applied version 3")
