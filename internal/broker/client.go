@@ -47,6 +47,7 @@ const (
 	takenOver                                 // the connection was replaced on another node
 	sentQoS2                                  // see awaitsEarlierPublishes
 	usesSessionWindow                         // see sessionWindow
+	condemned                                 // see durableSession.condemn
 	// The dead flag means that the client was removed from the registry. Code that sees this flag
 	// must look up the client identifier again.
 	dead
@@ -63,9 +64,9 @@ func (c *Client) setFlag(t clientFlag, holds bool) {
 	}
 }
 
-// Client.state holds 11 bits of flags, 11 bits of loop index and 42 bits of broadcast number.
+// Client.state holds 12 bits of flags, 11 bits of loop index and 41 bits of broadcast number.
 const (
-	loopShift, broadcastShift = 11, 22
+	loopShift, broadcastShift = 12, 23
 	loopMask                  = 1<<broadcastShift - 1<<loopShift
 )
 

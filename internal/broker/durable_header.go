@@ -79,6 +79,9 @@ func (d *durableSession) takeHeader() session.Snapshot {
 		head.EndsAt, head.WillAt = 0, 0
 	}
 	head.Shift(d.b.clock.Lag())
+	if d.c.hasFlag(condemned) {
+		head.Expiry, head.EndsAt, head.Token = 0, 0, 0
+	}
 	d.expiryWithoutWill = head.Expiry
 	if head.Will != nil {
 		d.expiryWithoutWill = 0

@@ -88,7 +88,7 @@ func (c *Client) beginCleanup(w *Worker, ends bool) *deferredSessionCleanup {
 	d := c.durable
 	if ends {
 		c.durable = nil
-		c.setFlag(isDurable, false)
+		c.setFlag(isDurable|condemned, false)
 	}
 	if d == nil || d.ending {
 		return nil

@@ -23,6 +23,11 @@ func (b *Broker) Disconnect(ctx context.Context, id string, ends bool) (found bo
 		c.mu.Lock()
 		d, connection := c.durable, c.activeConn
 		c.mu.Unlock()
+		if ends && d != nil {
+			if err := d.condemn(ctx); err != nil {
+				return true, err
+			}
+		}
 		if connection != nil {
 			found, err = true, connection.awaitDisconnect(ctx, ends)
 		} else {
@@ -48,6 +53,26 @@ func (b *Broker) Disconnect(ctx context.Context, id string, ends bool) (found bo
 		}
 	}
 	return false, nil
+}
+
+// condemn stores the session without an expiry interval, so that no later owner resumes it, and
+// waits for the commit. Only then may a deletion withdraw the session's routes. Otherwise a failure
+// before the deletion is committed would bring the session back without the messages in between.
+func (d *durableSession) condemn(ctx context.Context) error {
+	set := func(isCondemned bool) {
+		d.c.mu.Lock()
+		defer d.c.mu.Unlock()
+		if d.c.durable == d {
+			d.c.setFlag(condemned, isCondemned)
+			d.c.markHeader(nil)
+		}
+	}
+	set(true)
+	err := d.awaitCommit(ctx)
+	if err != nil {
+		set(false)
+	}
+	return err
 }
 
 // awaitDisconnect runs disconnectByOperator on the connection's event loop, and waits for it.

@@ -737,3 +737,27 @@ func TestQueueIsCreatedWhileANodeIsReplaced(t *testing.T) {
 	t.Parallel()
 	checkCase(t, simbuild.Case{Seed: 271081689})
 }
+
+// An operator deletes a session, and its owner is cut off before that is committed. The session may
+// survive, but only with all of its messages.
+func TestSessionSurvivesAnUncommittedDeletionWhole(t *testing.T) {
+	if delegate(t) {
+		return
+	}
+	for node := range 3 {
+		s := newScript()
+		for client := 1; client < len(s.Clients); client++ {
+			s.connect(client, node, longExpiry).subscribe(client, model.Subscription{Filter: "t/+", QoS: 1})
+		}
+		s.connectClean(0, node).wait(untilIdle)
+		for _, to := range []int{(node + 1) % 3, (node + 2) % 3} {
+			s.fault(Fault{Kind: slow, From: node, To: to, By: 50 * time.Millisecond, For: time.Second})
+		}
+		for client := 1; client < len(s.Clients); client++ {
+			s.add(Step{Kind: deleteSession, Client: client, Node: node})
+		}
+		s.wait(5*time.Millisecond).publish(0, "t/a", 1).wait(5 * time.Millisecond)
+		s.fault(Fault{Kind: crash, From: node, For: 2 * time.Second}).wait(untilIdle)
+		s.check(t, 3)
+	}
+}
