@@ -111,6 +111,22 @@ func TestReplyTopicServesOneRequest(t *testing.T) {
 	r.expectStatus("", `POST requests {"topic": "commands/d", "reply_topic": "$queue/jobs"}`, http.StatusBadRequest)
 }
 
+func TestWillIsNoReply(t *testing.T) {
+	r := newRigWithoutRules(t)
+	user := "anna"
+	device := r.join(wire.Connect{ClientID: "d", Username: &user, Password: &user, Will: &wire.Will{Topic: "readings/d", Payload: "offline"}})
+	device.Subscribe("commands/d", 1)
+	const command = `"topic": "commands/d", "client": "d", "reply_topic": "readings/d"`
+	expect := r.startRequest("", command)
+	device.Message()
+	device.Publish(wire.Publish{Topic: "readings/d", Payload: "idle", QoS: 1})
+	expect("replied")
+	expect = r.startRequest("", command)
+	device.Message()
+	device.Close()
+	expect("unknown")
+}
+
 func TestRequestsReachTenants(t *testing.T) {
 	r := newTenantRig(t, nil)
 	device := r.joinDevice("anna", "d")

@@ -40,6 +40,7 @@ type clientsRPCRequest struct {
 	Purge      bool   `json:",omitempty"` // delete the session's queued messages
 	Messages   bool   `json:",omitempty"` // list a page of the session's messages
 	Cancel     string `json:",omitempty"` // delete the queued message with this name
+	WillTopic  string `json:",omitempty"` // return the payload of the client's will on this topic
 }
 
 type subscriptionQuery struct{ Client, Filter, Topic string }
@@ -51,6 +52,7 @@ type clientsRPCResponse struct {
 	Client        *adminapi.ClientDetail
 	Messages      *adminapi.Page[adminapi.SessionMessage] `json:",omitempty"`
 	InTenants     []string                                `json:",omitempty"`
+	Will          []byte                                  `json:",omitempty"` // valid if Found is set
 	Found         bool
 	Dropped       uint64 `json:",omitempty"` // number of messages that Purge or Cancel has deleted
 	// Uncommitted means that the node could not confirm that a session's change was committed.
@@ -114,6 +116,10 @@ func (nc *NodeComponents) handleClientsRPC(ctx context.Context, q *clientsRPCReq
 	case q.Messages:
 		a.Messages = new(adminapi.Page[adminapi.SessionMessage])
 		*a.Messages, a.Found, err = nc.localSessionMessages(q.Client, q.After, q.Limit)
+	case q.WillTopic != "":
+		if d := nc.Broker.Directory.Client(q.Client, 0); d != nil && d.Will != nil && string(d.Will.Topic) == q.WillTopic {
+			a.Found, a.Will = true, d.Will.Payload
+		}
 	default:
 		a.Client = nc.localClient(q.Client)
 		if q.Suggests && a.Client == nil {

@@ -40,6 +40,11 @@ func (a *api) sendRequest(ctx context.Context, in *struct{ Body adminapi.Request
 			return out, err
 		}
 		defer a.replyTopics.Delete(name)
+		if r.Client != "" {
+			if r.Wills, err = a.findWills(ctx, who.userTenant().Qualify(r.Client), name); err != nil {
+				return out, err
+			}
+		}
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
@@ -103,6 +108,18 @@ func checkRequestNames(who *caller, in *adminapi.Request) error {
 		return errOutsideTenant(t, "the reply topic", t.Qualify(""))
 	}
 	return nil
+}
+
+// findWills returns the payload of a client's will if that has the given topic. Both names are
+// global. During a takeover, two nodes can have a will.
+func (a *api) findWills(ctx context.Context, client, topic string) (payloads [][]byte, err error) {
+	responses, _, err := a.callOwners(ctx, "", &clientsRPCRequest{Client: client, WillTopic: topic})
+	for _, r := range responses {
+		if r.value.Found {
+			payloads = append(payloads, r.value.Will)
+		}
+	}
+	return payloads, err
 }
 
 // replyTopicQuery asks a peer whether one of its requests waits on a global topic.

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
+	"slices"
 	"strings"
 
 	"github.com/millrace-mq/millrace/internal/protocol/delivery"
@@ -24,6 +25,7 @@ type Command struct {
 	Client string // the client whose delivery events count, or ""
 	// ReplyTopic is generated if it is empty. No other request may use it at the same time.
 	ReplyTopic string
+	Wills      [][]byte // payloads on ReplyTopic that report a lost connection, and are no reply
 }
 
 // exchange is a Command in progress.
@@ -145,6 +147,9 @@ func (x *exchange) handle(p *mqtt.Publish) Result {
 		theirs := &p.Properties
 		if theirs.Has.Contains(mqtt.PropCorrelationData) && !bytes.Equal(theirs.CorrelationData, x.Packet.Properties.CorrelationData) {
 			return Result{} // a late reply to an earlier request
+		}
+		if slices.ContainsFunc(x.Wills, func(will []byte) bool { return bytes.Equal(will, p.Payload) }) {
+			return Result{Outcome: Unknown, Detail: "the client's will arrived instead of a reply"}
 		}
 		return Result{Outcome: Replied, Reply: p}
 	}
