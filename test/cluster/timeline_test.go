@@ -91,3 +91,17 @@ func TestTimelineShowsTheEffectOfAnOutage(t *testing.T) {
 		t.Errorf("only the crash is critical:\n%s", out)
 	}
 }
+
+// An alarm that moves to another node with its queue's leadership has not cleared.
+func TestTimelineDoesNotClearAMovedAlarm(t *testing.T) {
+	no := start(t, 3, "queues.declared.jobs.partitions=1", "queues.declared.jobs.capture=jobs/#")
+	no.settle("jobs", 3)
+	no.leadOn(0, "jobs/0")
+	worker := no.joinPersistent(0, "worker", 3600)
+	worker.Subscribe("$queue/jobs", 1)
+	worker.Leave()
+	no.publishNumbered(t, 0, "jobs/new", 1)
+	no.awaitOutput(t, 0, "timeline", "no_members")
+	no.leadOn(1, "jobs/0")
+	no.awaitOutput(t, 0, "timeline", "no longer watched by this node")
+}

@@ -24,6 +24,7 @@ import (
 type alarms struct {
 	active  []Alarm
 	outages map[alarmKey]*Outage // of the active alarms
+	led     map[alarmKey]bool    // active alarms about a queue that this node has led
 	depths  map[string][]uint64  // per-minute depths of growing queues, oldest first
 	minute  int64                // the minute when depths was last updated
 	// backlogs holds the connected clients that had a backlog at the last measurement.
@@ -111,16 +112,22 @@ func (a *alarms) update(p *Sources, s *metrics.Sample, now int64) {
 // leader. The checks cannot see their cause then, which does not mean that it has gone.
 func (a *alarms) keepUnverifiable(p *Sources, before []Alarm) {
 	for _, old := range before {
-		name := old.Subject
-		if strings.HasPrefix(old.Code, "connector_") {
-			name = connector.QueueOf(name)
-		}
-		q := cmp.Or(p.Store.Queues.Find([]byte(name)), p.Store.Queues.FindBacklog(name))
+		q := p.findQueueOf(old)
 		isActive := slices.ContainsFunc(a.active, func(x Alarm) bool { return x.Code == old.Code && x.Subject == old.Subject })
 		if q != nil && !isActive && slices.ContainsFunc(q.Partitions(), (*queues.Partition).LacksLeader) {
 			a.active = append(a.active, old)
 		}
 	}
+}
+
+// findQueueOf returns the queue that an alarm about a queue, backlog or connector concerns. It
+// returns nil for other alarms.
+func (s *Sources) findQueueOf(x Alarm) *queues.Queue {
+	name := x.Subject
+	if strings.HasPrefix(x.Code, "connector_") {
+		name = connector.QueueOf(name)
+	}
+	return cmp.Or(s.Store.Queues.Find([]byte(name)), s.Store.Queues.FindBacklog(name))
 }
 
 func (a *alarms) add(code, severity, subject, format string, args ...any) {
@@ -236,7 +243,7 @@ func (a *alarms) checkQueues(p *Sources, s *metrics.Sample, now int64, troubles 
 		q := p.Store.Queues.Find([]byte(group[0]))
 		// Only a node that leads one of the queue's partitions knows how many members the consumer
 		// group has. Other nodes must not raise the alarm.
-		leads := q != nil && slices.ContainsFunc(q.Partitions(), (*queues.Partition).Leads)
+		leads := q != nil && leadsAny(q)
 		if lag := s.GroupLag[group]; members == 0 && lag > 0 && leads && !catalog.IsDeadLetterQueue(group[0]) {
 			a.add("no_members", "warning", group[0], "%s", describeNoMembers(group[1], lag))
 		}

@@ -4,6 +4,8 @@ import (
 	"maps"
 	"slices"
 	"time"
+
+	"github.com/millrace-mq/millrace/internal/queues"
 )
 
 // Transition is the start or end of an alarm, or a change of a node of the cluster.
@@ -37,17 +39,32 @@ func (a *alarms) reportChanges(s *Sources, before []Alarm) {
 		}
 	}
 	if a.outages == nil {
-		a.outages = map[alarmKey]*Outage{}
+		a.outages, a.led = map[alarmKey]*Outage{}, map[alarmKey]bool{}
 	}
 	visitMissing(before, a.active, func(x Alarm) {
 		a.outages[key(x)].end()
 		delete(a.outages, key(x))
-		s.Record(Transition{Code: x.Code, Subject: x.Subject, Text: "cleared"})
+		text := "cleared"
+		if q := s.findQueueOf(x); a.led[key(x)] && q != nil && !leadsAny(q) {
+			text = "no longer watched by this node; the new leader raises the alarm if it still applies"
+		}
+		delete(a.led, key(x))
+		s.Record(Transition{Code: x.Code, Subject: x.Subject, Text: text})
 	})
+	for _, x := range a.active {
+		if q := s.findQueueOf(x); q != nil && leadsAny(q) {
+			a.led[key(x)] = true
+		}
+	}
 	visitMissing(a.active, before, func(x Alarm) {
 		a.outages[key(x)] = s.beginOutage(&x)
 		s.Record(Transition{x.Code, x.Severity, x.Subject, x.Text, a.outages[key(x)]})
 	})
+}
+
+// leadsAny reports whether this node leads a partition of q.
+func leadsAny(q *queues.Queue) bool {
+	return slices.ContainsFunc(q.Partitions(), (*queues.Partition).Leads)
 }
 
 // nodeState is what a nodeWatcher compares.
