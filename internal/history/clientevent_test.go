@@ -112,3 +112,19 @@ func TestTopicAgeLimitHidesOldMessages(t *testing.T) {
 		}
 	})
 }
+
+// Denials beyond the rate limit are replaced by one Unrecorded event, and leave room for drops.
+func TestDenialsAreBounded(t *testing.T) {
+	inRig(t, func(g *rig) {
+		r, m := g.start(1, Options{}), &message.Message{Topic: []byte("t")}
+		for range 100_000 {
+			r.RecordDenial(0, now(), "nosy", m)
+		}
+		r.RecordDrop(0, now(), drop.Client("nosy"), m.Topic, m, "-other")
+		got := g.events(ClientEventQuery{Topic: "t", Clients: []string{"nosy"}})
+		n := strings.Count(got, "dropped"+DeniedByACL)
+		if n == 0 || n > denialBurst/eventSize || strings.Count(got, "unrecorded"+DeniedByACL) != 1 || !strings.HasSuffix(got, "dropped-other") {
+			t.Errorf("%d denials, and at the end %q", n, got[max(0, len(got)-50):])
+		}
+	})
+}
