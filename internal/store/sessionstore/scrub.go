@@ -1,7 +1,6 @@
 package sessionstore
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"io/fs"
@@ -124,7 +123,10 @@ func MoveStore(o StoreOptions, to string) error {
 // DeleteStore deletes the store in o.Dir in one step. It must not be open.
 func DeleteStore(o StoreOptions) error {
 	deleted, disk := o.Dir+".deleted", o.pebbleOptions().FS
-	if err := cmp.Or(disk.RemoveAll(deleted), MoveStore(o, deleted)); err != nil {
+	if err := disk.RemoveAll(deleted); err != nil {
+		return err
+	}
+	if err := MoveStore(o, deleted); err != nil {
 		return err
 	}
 	return disk.RemoveAll(deleted)
