@@ -4,6 +4,8 @@ import (
 	"context"
 	"log/slog"
 	"time"
+
+	"golang.org/x/time/rate"
 )
 
 // Rate limits for repeated messages.
@@ -19,7 +21,7 @@ const (
 
 // repeatLimiter rate-limits each distinct log message.
 type repeatLimiter struct {
-	seen  map[repeatKey]*tokenBucket
+	seen  map[repeatKey]*repeatLimit
 	timer bool // whether a call to reportRepeated is scheduled
 }
 
@@ -41,16 +43,10 @@ func WithRateClass(ctx context.Context, class string) context.Context {
 	return context.WithValue(ctx, rateClassKey{}, class)
 }
 
-// tokenBucket holds up to Burst tokens and gains one per second.
-type tokenBucket struct {
-	tokens  float64
-	last    time.Time
+// repeatLimit is the rate limit of one repeatKey.
+type repeatLimit struct {
+	tokens  *rate.Limiter
 	dropped uint64 // records suppressed since the last report
-}
-
-func (b *tokenBucket) fill(now time.Time) {
-	b.tokens = min(Burst, b.tokens+now.Sub(b.last).Seconds())
-	b.last = now
 }
 
 // allow reports whether a record is within its rate limit. Suppressed records are reported in the
@@ -72,14 +68,12 @@ func (l *Log) allow(ctx context.Context, level slog.Level, message string) bool 
 	}
 	if b == nil {
 		if m.seen == nil {
-			m.seen = make(map[repeatKey]*tokenBucket)
+			m.seen = make(map[repeatKey]*repeatLimit)
 		}
-		b = &tokenBucket{tokens: Burst, last: now}
+		b = &repeatLimit{tokens: rate.NewLimiter(1, Burst)}
 		m.seen[key] = b
 	}
-	b.fill(now)
-	if b.tokens >= 1 {
-		b.tokens--
+	if b.tokens.AllowN(now, 1) {
 		return true
 	}
 	b.dropped++
@@ -105,8 +99,7 @@ func (l *Log) reportRepeated() {
 			reports = append(reports, r)
 			b.dropped = 0
 		}
-		b.fill(now)
-		if b.tokens == Burst {
+		if b.tokens.TokensAt(now) == Burst {
 			delete(l.limiter.seen, key)
 		}
 	}
