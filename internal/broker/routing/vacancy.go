@@ -104,5 +104,9 @@ func (n *PeerNodes) hasAwaitedMajority() bool {
 			awaited++
 		}
 	}
-	return n.tombstones.others != nil && 2*awaited >= len(n.tombstones.others())
+	if knowsMembers := n.tombstones.others != nil; !knowsMembers {
+		return false
+	}
+	voters, members := 1+awaited, 1+len(n.tombstones.others())
+	return 2*voters > members
 }

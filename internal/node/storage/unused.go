@@ -104,7 +104,12 @@ func checkHistoryCommand(_ uint64, _ int, command []byte) error {
 // a client has created.
 func hasOwnState(t *catalog.Table) bool {
 	v := t.Configuration.Current()
-	isFromAPI := v.IsStandalone && len(v.Settings) > len(v.FileKeys) || !v.IsStandalone && v.Number > 1
-	return isFromAPI || t.NextNode > 2 || len(t.Documents) > len(v.Files) ||
-		slices.ContainsFunc(t.Queues, func(q *catalog.QueueRecord) bool { return q.Declaration == nil })
+	hasChangedSettings := v.Number > 1
+	if v.IsStandalone { // each start with an edited file is a new version
+		hasChangedSettings = len(v.Settings) > len(v.FileKeys)
+	}
+	hasHadOtherNodes := t.NextNode > 2
+	hasOwnDocuments := len(t.Documents) > len(v.Files)
+	hasUndeclaredQueues := slices.ContainsFunc(t.Queues, func(q *catalog.QueueRecord) bool { return q.Declaration == nil })
+	return hasChangedSettings || hasHadOtherNodes || hasOwnDocuments || hasUndeclaredQueues
 }
