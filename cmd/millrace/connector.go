@@ -102,7 +102,7 @@ func formatLag(c *adminapi.ConnectorState) string {
 func connectorTestCommand() *cobra.Command {
 	var q adminCommand
 	return q.bind(&cobra.Command{
-		Use: "test CONNECTOR", Aliases: []string{"try"}, Short: "Test the connection to a connector's remote endpoint", Args: argRange(1, 1), Example: "  millrace connector test cloud",
+		Use: "test CONNECTOR", Short: "Test the connection to a connector's remote endpoint", Args: argRange(1, 1), Example: "  millrace connector test cloud",
 	}, func(args []string) error {
 		var a adminapi.Tried
 		if err := q.call(q.ctx, http.MethodPost, adminapi.PathOf(connectorsPath, args[0], "try"), nil, &a); err != nil {
