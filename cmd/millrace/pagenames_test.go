@@ -62,7 +62,7 @@ func buildNameIndex(t *testing.T) *nameIndex {
 			x.paths[rest] = true
 		}
 		isSource := slices.Contains([]string{"", ".go", ".sh", ".ts", ".tsx", ".yaml", ".tpl", ".service"}, path.Ext(name))
-		if !d.Type().IsRegular() || !isSource || name == "cmd/millrace/pagenames_test.go" || strings.HasPrefix(name, "findings/") {
+		if !d.Type().IsRegular() || !isSource || name == "cmd/millrace/pagenames_test.go" {
 			return nil
 		}
 		text, err := fs.ReadFile(repository, name)

@@ -362,7 +362,7 @@ func compareImport(p *pair, r *rand.Rand) (granted bool) {
 				anonymous.user, anonymous.password = "", ""
 				want = append(want, anonymous.listGrants(p, "127.0.0.1:"+number)...)
 			}
-			for i := range want { // see findings/mosquitto-mount-point-not-removed.sh
+			for i := range want { // Mosquitto does not remove the mount point on delivery
 				want[i] = strings.Replace(want[i], "receive mounted/", "receive ", 1)
 			}
 			if got = slices.DeleteFunc(got, func(grant string) bool { return slices.Contains(want, grant) }); len(got) > 0 {

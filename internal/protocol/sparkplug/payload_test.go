@@ -19,7 +19,7 @@ import (
 )
 
 // The first four samples were encoded by Eclipse Tahu's sparkplug-payload 1.0.3, which cannot
-// decode its own data set (findings/sparkplug-payload-dataset-types.sh).
+// decode its own data set.
 var samples = map[string]string{
 	"0880d095ffbc31120b0a0161200150fbffffff0f120b0a0162200250d4fdffff0f120b0a016320035090ddfbff0f12100a0164200458fbffffffffffffffff01120b0a016520075880d0acf30e12100a0166200858ffffffffffffffffff01120a0a0167200965cdcca841120e0a0168200a69000000000000f87f12070a0169200b700112090a016a200c7a026f6e120c0a016b200d5880d095ffbc31120a0a016c2011820102010212070a016d200338011800": `a=-5 b=-300 c=-70000 d=-5 e=4000000000 f="18446744073709551615" g=21.1 h="NaN" i=true j="on" k="2023-11-14T22:13:20.000Z" l="AQI=" m=null`,
 
