@@ -214,7 +214,7 @@ func (c *Connection) revoke(w *Worker, refusal error) {
 	c.b.Access.withholdWill(c.client, refusal)
 	c.client.mu.Unlock()
 	c.closeWithReason(w, code, reason, "")
-	if c.conn.Backlog() > 0 {
+	if c.conn.Buffered() > 0 {
 		c.conn.Abort() // the client is not reading, so a graceful close would stall
 	}
 	c.detach(w)

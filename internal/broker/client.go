@@ -226,7 +226,7 @@ func (c *Client) SetConsumers(g QueueConsumers) {
 // ready reports whether the client is online and has fewer than limit bytes in its outbound buffer.
 // The caller must hold c.mu.
 func (c *Client) ready(limit int) bool {
-	return c.activeConn != nil && c.activeConn.conn.Backlog() < limit
+	return c.activeConn != nil && c.activeConn.conn.Buffered() < limit
 }
 
 // connection returns the client's current connection, or nil. The caller must not hold c.mu.

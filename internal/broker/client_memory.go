@@ -217,7 +217,7 @@ func (c *Client) measureMemory() (use connectionMemory, kept int) {
 	filters := c.sess.FilterBytes() + c.sess.Subscriptions()*subscriptionBytes
 	connection := c.activeConn
 	if connection != nil {
-		use.parts = [5]int{connection.conn.Backlog() + c.rewindBytes(), connection.conn.InputBufferSize() + c.sess.AliasBytes()}
+		use.parts = [5]int{connection.conn.Buffered() + c.rewindBytes(), connection.conn.InputBufferSize() + c.sess.AliasBytes()}
 	}
 	if connection != nil && c.sess.ExpiryInterval() == 0 {
 		use.parts[2], use.parts[3], use.parts[4] = inflight, waiting, filters
@@ -237,7 +237,7 @@ func (c *Client) measureMemory() (use connectionMemory, kept int) {
 // socket is attached to a session on this node, because Client.measureMemory counts it then. It is
 // safe for concurrent use.
 func (k *connectionTracker) measureMemory() connectionMemory {
-	output, input := k.socket.Backlog(), k.socket.InputBufferSize()+int(k.heldBytes.Load())
+	output, input := k.socket.Buffered(), k.socket.InputBufferSize()+int(k.heldBytes.Load())
 	if output+input == 0 || k.isAttachedHere() {
 		return connectionMemory{}
 	}
@@ -267,7 +267,7 @@ func (c *Connection) evict(w *Worker, why Counter) {
 	w.Count(why, 1)
 	c.Log(slog.LevelInfo, "connection closed to free memory")
 	c.closeWithReason(w, mqtt.QuotaExceeded, "the server is low on memory", "")
-	if c.conn.Backlog() > 0 {
+	if c.conn.Buffered() > 0 {
 		c.conn.Abort() // the client is not reading, so discard its buffered output
 	}
 	c.detach(w)

@@ -26,7 +26,7 @@ func TestMemoryIsReclaimedFromLargestClients(t *testing.T) {
 		{ReclaimedOutput, "deaf", func(r *rig) *peer {
 			p := r.dial(t, mqtt.V5, "deaf", nil)
 			p.subscribe("flood", 0)
-			for r.link("deaf").conn.Backlog() < 1<<20 {
+			for r.link("deaf").conn.Buffered() < 1<<20 {
 				if _, err := r.Publish(&message.Message{Topic: []byte("flood"), Payload: make([]byte, 256<<10)}); err != nil {
 					t.Fatal(err)
 				}

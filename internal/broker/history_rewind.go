@@ -358,7 +358,7 @@ func (r *historyRewind) sendPage(w *Worker) {
 
 func (r *historyRewind) writable(w *Worker) bool {
 	c := owner(r.s)
-	return w.Ready(c) && c.activeConn.conn.Backlog() <= replayBacklog
+	return w.Ready(c) && c.activeConn.conn.Buffered() <= maxReplayBuffered
 }
 
 // endRound is called after the last page of a pass over the history. It starts sending the buffered

@@ -172,7 +172,7 @@ func (c *Connection) disconnectByOperator(w *Worker, ends bool) {
 		c.end = session.Removed
 	}
 	c.closeWithReason(w, mqtt.AdministrativeAction, "disconnected by an administrator", "")
-	if c.conn.Backlog() > 0 {
+	if c.conn.Buffered() > 0 {
 		c.conn.Abort() // the client is not reading, so a graceful close would stall
 	}
 	c.detach(w)

@@ -17,9 +17,9 @@ import (
 // on to other clients.
 const replayStep = 256
 
-// replayBacklog is the number of unwritten bytes above which sending retained messages pauses until
-// the client reads.
-const replayBacklog = 256 << 10
+// maxReplayBuffered is the number of unwritten bytes above which sending retained messages pauses
+// until the client reads.
+const maxReplayBuffered = 256 << 10
 
 // retainedReplay delivers the retained messages that match a client's new subscriptions. Its
 // progress is part of the session: a client that reconnects receives the remaining messages, and a
@@ -297,7 +297,7 @@ func (r *retainedWalk) send(w *Worker, connection *Connection, found []retained.
 			m.Return()
 			continue
 		}
-		if connection.conn.Backlog() > replayBacklog {
+		if connection.conn.Buffered() > maxReplayBuffered {
 			return i
 		}
 		if !r.deliver(w, c, m) {

@@ -31,7 +31,7 @@ func TestOnlySlowReaderLosesQoS0(t *testing.T) {
 			t.Fatal("the other subscriber got something else")
 		}
 	}
-	backlog := r.link("slow").conn.Backlog()
+	backlog := r.link("slow").conn.Buffered()
 	if backlog < limit || backlog > limit+2*len(payload) {
 		t.Errorf("%d bytes wait for the slow client, want about %d", backlog, limit)
 	}

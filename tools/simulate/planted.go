@@ -97,7 +97,7 @@ var plantedFaults = []plantedFault{
 	{"outcome: a message is delivered before a low disk rejects it", broker + "publish_admit.go",
 		"if store.Full() && (", "if false && ("},
 	{"outcome: a message for a shard that moved is resent after later ones", routing + "sessionshardroute.go",
-		"s.retries = slices.Insert(s.retries, at, s.n.beginWait(l))", "s.backlog = append(s.backlog, s.n.beginWait(l))"},
+		"s.retries = slices.Insert(s.retries, at, s.n.beginWait(l))", "s.waiting = append(s.waiting, s.n.beginWait(l))"},
 }
 
 // plantedSeeds is the number of seeds to run before a planted fault counts as undetected.

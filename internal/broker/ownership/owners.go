@@ -269,7 +269,7 @@ func (s *ownedShard) IsNodeRecovering() bool {
 func (s *ownedShard) IsNodeBusy() bool {
 	s.in.mu.Lock()
 	defer s.in.mu.Unlock()
-	return s.in.broker != nil && (s.in.broker.Shards.HasWaitingConnections() || s.in.set.Load().HasCopyBacklog())
+	return s.in.broker != nil && (s.in.broker.Shards.HasWaitingConnections() || s.in.set.Load().HasManyWaitingCopies())
 }
 
 // await blocks until the given condition function returns true. It calls the function again after

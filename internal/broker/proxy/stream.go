@@ -75,9 +75,9 @@ type stream struct {
 }
 
 const (
-	// maxBacklog is the number of unwritten bytes on one side of a proxy at which reading from
+	// maxBuffered is the number of unwritten bytes on one side of a proxy at which reading from
 	// the other side pauses.
-	maxBacklog = 64 << 10
+	maxBuffered = 64 << 10
 	// StreamFrom is how many bytes of an incomplete packet must arrive before the proxy starts
 	// passing the packet to the client. That is enough for the longest topic and the packet
 	// identifier.
@@ -145,7 +145,7 @@ func (d *downstream) forward(t *netpoll.Turn, b []byte) (used int) {
 		d.socket.HoldClose() // the input is for the next owner
 		return 0
 	}
-	if d.revoked || d.tracker.IsLeaving() || d.upstream.Backlog() >= maxBacklog || d.pausing && d.partialInput == 0 {
+	if d.revoked || d.tracker.IsLeaving() || d.upstream.Buffered() >= maxBuffered || d.pausing && d.partialInput == 0 {
 		d.socket.Pause() // resumed by upstream.Drained, or after reattachment
 		return 0
 	}
@@ -322,7 +322,7 @@ func (u *upstream) Data(t *netpoll.Turn, b []byte) (used int, err error) {
 	switch {
 	case u.socket == nil:
 		return len(b), nil
-	case u.forwarded == nil && u.socket.Backlog() >= maxBacklog:
+	case u.forwarded == nil && u.socket.Buffered() >= maxBuffered:
 		u.upstream.Pause() // resumed by downstream.Drained
 		return used, nil
 	case u.tracker == nil:

@@ -105,7 +105,7 @@ func (u *upstream) isBusy(t *netpoll.Turn) bool {
 	if u.closed {
 		return false
 	}
-	isPaused := u.pausing || u.revoked || u.draining || u.upstream.Backlog() > 0
+	isPaused := u.pausing || u.revoked || u.draining || u.upstream.Buffered() > 0
 	return isPaused || u.tracker.Urgent || !u.tracker.IsIdle(t.Awake())
 }
 

@@ -214,7 +214,7 @@ const finishTime = 3 * time.Second
 func (n *PeerNodes) FlushForShutdown() (last uint64, done bool) {
 	last = n.connects.next(n.self)
 	waits := func(o *peerNode) bool { return o.out.hasPending() || n.mayReturn(o) }
-	for end := time.Now().Add(finishTime); slices.ContainsFunc(*n.all.Load(), waits); time.Sleep(backlogPollInterval) {
+	for end := time.Now().Add(finishTime); slices.ContainsFunc(*n.all.Load(), waits); time.Sleep(drainPollInterval) {
 		if time.Now().After(end) {
 			return last, false
 		}

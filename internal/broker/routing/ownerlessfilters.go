@@ -188,7 +188,7 @@ func (s *sessionShardRoute) releaseUnmatched() {
 	var matches topic.Matches[remoteSubscriber]
 	var released []outgoingMessage
 	s.mu.Lock()
-	s.backlog = slices.DeleteFunc(s.backlog, func(l outgoingMessage) bool {
+	s.waiting = slices.DeleteFunc(s.waiting, func(l outgoingMessage) bool {
 		if s.n.matchShards(l.m.Topic, &matches)&s.bit() != 0 {
 			return false
 		}

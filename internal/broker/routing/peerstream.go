@@ -50,8 +50,8 @@ type peerStream struct {
 	// direct is set once the resend buffer has drained. New messages are then sent without
 	// buffering.
 	direct    bool
-	slow      []*broker.Connection // publishers that are paused until the backlog shrinks
-	congested bool                 // the backlog exceeded maxUnsent, so QoS 0 messages are dropped
+	slow      []*broker.Connection // publishers that are paused until the unsent data shrinks
+	congested bool                 // the unsent data exceeded maxUnsent, so QoS 0 messages are dropped
 
 	lastGroups []broker.SharedGroupKey // immutable, and shared by the messages in sent
 
@@ -63,7 +63,7 @@ type peerStream struct {
 	greeted uint64
 }
 
-// maxUnsent is the maximum backlog for a peer, in bytes. While the backlog is larger, QoS 0
+// maxUnsent is the maximum unsent data for a peer, in bytes. While there is more, QoS 0
 // messages for that peer are dropped, and clients that publish other messages for that peer are
 // paused.
 const maxUnsent = 16 << 20
@@ -538,11 +538,11 @@ func (n *PeerNodes) retryGroups(by *peerNode, s *unackedForward, a *forwardResul
 	return err
 }
 
-// backlogPollInterval is how often a peer's backlog is checked while waiting for it to drain.
-const backlogPollInterval = 5 * time.Millisecond
+// drainPollInterval is how often a peer's unsent data is checked while waiting for it to drain.
+const drainPollInterval = 5 * time.Millisecond
 
 // throttle registers the paused connection, so that reading from it resumes once the
-// peer's backlog has shrunk. It does nothing if connection is nil.
+// peer's unsent data has shrunk. It does nothing if connection is nil.
 func (ps *peerStream) throttle(connection *broker.Connection) {
 	if connection == nil {
 		return
@@ -551,7 +551,7 @@ func (ps *peerStream) throttle(connection *broker.Connection) {
 	defer ps.mu.Unlock()
 	ps.slow = append(ps.slow, connection)
 	if len(ps.slow) == 1 {
-		time.AfterFunc(backlogPollInterval, ps.resumeThrottled)
+		time.AfterFunc(drainPollInterval, ps.resumeThrottled)
 	}
 }
 
@@ -560,7 +560,7 @@ func (ps *peerStream) resumeThrottled() {
 	slow := ps.slow
 	if ps.stream != nil && !ps.hasCapacity() {
 		slow = nil
-		time.AfterFunc(backlogPollInterval, ps.resumeThrottled)
+		time.AfterFunc(drainPollInterval, ps.resumeThrottled)
 	} else {
 		ps.slow = nil
 	}
@@ -571,7 +571,7 @@ func (ps *peerStream) resumeThrottled() {
 }
 
 // hasCapacity reports whether the stream accepts more data. A congested stream recovers when its
-// backlog falls to half of maxUnsent. The caller must hold mu.
+// unsent data falls to half of maxUnsent. The caller must hold mu.
 func (ps *peerStream) hasCapacity() bool {
 	if ps.congested {
 		ps.congested = ps.stream.QueuedBytes() > maxUnsent/2

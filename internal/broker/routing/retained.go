@@ -212,7 +212,7 @@ func (r *retainedVersions) digest() []byte {
 }
 
 // sendRetained sends the retained message or tombstone of each given topic in bucket k. It blocks
-// while the peer's backlog is large, and returns false if the link closes meanwhile.
+// while much data for the peer is unsent, and returns false if the link closes meanwhile.
 func (n *PeerNodes) sendRetained(s *mesh.Stream, k *retainedVersionBucket, topics []string) bool {
 	pause := time.NewTicker(time.Millisecond)
 	defer pause.Stop()

@@ -331,12 +331,12 @@ func TestOwnerTimeoutFailsLaterMessagesOfConnection(t *testing.T) {
 	b.from = a.from
 	a.since = time.Now().Add(-ownerTimeout - time.Second)
 	s := &n.shards[0]
-	s.backlog = []outgoingMessage{n.beginWait(b), n.beginWait(a), n.beginWait(c)}
+	s.waiting = []outgoingMessage{n.beginWait(b), n.beginWait(a), n.beginWait(c)}
 	n.expireWaits()
 	s.mu.Lock() // expireWaits has scheduled another run
 	defer s.mu.Unlock()
-	if len(pub.errs) != 2 || len(other.errs) != 0 || len(s.backlog) != 1 || n.Waiting() != 1 {
-		t.Errorf("%d messages of the connection were given up, and %d wait", len(pub.errs), len(s.backlog))
+	if len(pub.errs) != 2 || len(other.errs) != 0 || len(s.waiting) != 1 || n.Waiting() != 1 {
+		t.Errorf("%d messages of the connection were given up, and %d wait", len(pub.errs), len(s.waiting))
 	}
 }
 

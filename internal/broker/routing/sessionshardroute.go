@@ -42,8 +42,8 @@ type sessionShardRoute struct {
 	// the outcome of some messages that it delivered locally.
 	localDraining bool
 	retries       []outgoingMessage // messages that previous owners did not accept, in order
-	backlog       []outgoingMessage // messages published while the shard was unavailable, in order
-	delivering    bool              // deliverBacklog is running
+	waiting       []outgoingMessage // messages published while the shard was unavailable, in order
+	delivering    bool              // deliverWaiting is running
 	served        chan struct{}
 }
 
@@ -51,9 +51,9 @@ type sessionShardRoute struct {
 // owner. In the others they wait in the route.
 //
 //	ownerUnknown -> peerResuming  a peer announces itself (setOwner)
-//	peerResuming -> peerServing   the previous owner has drained, and the backlog is sent
+//	peerResuming -> peerServing   the previous owner has drained, and the waiting messages are sent
 //	ownerUnknown -> selfOpening   this node has loaded the shard (Opened)
-//	selfOpening  -> selfServing   the previous owner has drained, and the backlog is delivered
+//	selfOpening  -> selfServing   the previous owner has drained, and the waiting messages are delivered
 //	any          -> ownerUnknown  the owner leaves, fails or is replaced (clearOwner)
 type routePhase uint8
 
@@ -145,7 +145,7 @@ func (n *PeerNodes) Opened(ctx context.Context, number int, term uint64) {
 	}
 	s.clearOwner()
 	s.phase, s.served = selfOpening, served
-	s.flushBacklog()
+	s.flushWaiting()
 	s.mu.Unlock()
 	select {
 	case <-served:
@@ -261,7 +261,7 @@ func (n *PeerNodes) Closed(shards uint64) {
 		s := &n.shards[bits.TrailingZeros64(shards)]
 		s.mu.Lock()
 		s.localDraining = false
-		s.flushBacklog()
+		s.flushWaiting()
 		s.mu.Unlock()
 	}
 }
@@ -330,7 +330,7 @@ func (s *sessionShardRoute) setOwner(owner *peerNode) {
 		s.clearOwner()
 		s.phase, s.owner = peerResuming, owner
 	}
-	s.flushBacklog()
+	s.flushWaiting()
 }
 
 // clearOwner removes the current owner. Messages then wait until there is a new owner and all
@@ -342,7 +342,7 @@ func (s *sessionShardRoute) clearOwner() {
 	if s.phase == peerServing && s.owner.out.removeShard(s.number) {
 		s.former = s.owner
 	}
-	if s.phase.isLocal() && !s.delivering { // while deliverBacklog runs, it unblocks Opened itself
+	if s.phase.isLocal() && !s.delivering { // while deliverWaiting runs, it unblocks Opened itself
 		s.unblockOpened() // the waiting messages stay queued for the next owner
 	}
 	s.localDraining = s.localDraining || s.phase.isLocal()
@@ -357,7 +357,7 @@ func (n *PeerNodes) handleShardsDrained(o *peerNode, shards uint64) {
 		s.mu.Lock()
 		if s.former == o {
 			s.former = nil
-			s.flushBacklog()
+			s.flushWaiting()
 		}
 		s.mu.Unlock()
 	}
@@ -379,7 +379,7 @@ func (s *sessionShardRoute) requeue(l outgoingMessage) {
 		at--
 	}
 	s.retries = slices.Insert(s.retries, at, s.n.beginWait(l))
-	s.flushBacklog()
+	s.flushWaiting()
 }
 
 // ownerRecheckDelay is how long to wait after a peer has rejected a message for a shard before
@@ -396,36 +396,36 @@ func (s *sessionShardRoute) enqueue(p *broker.Publication) bool {
 	if s.phase == selfServing {
 		return false
 	}
-	s.backlog = append(s.backlog, s.n.beginWait(newOutgoingMessage(p)))
-	s.flushBacklog()
+	s.waiting = append(s.waiting, s.n.beginWait(newOutgoingMessage(p)))
+	s.flushWaiting()
 	return true
 }
 
-// flushBacklog delivers the waiting messages if the shard has an owner and no results from the
+// flushWaiting delivers the waiting messages if the shard has an owner and no results from the
 // previous owner are outstanding. The caller must hold s.mu.
-func (s *sessionShardRoute) flushBacklog() {
+func (s *sessionShardRoute) flushWaiting() {
 	switch {
 	case s.former != nil || s.localDraining:
 	case s.owner != nil:
 		s.failBroken()
-		if s.phase == peerResuming || len(s.retries)+len(s.backlog) > 0 {
-			if s.owner.out.resumeShard(s.bit(), s.n.b.Now(), s.retries, s.backlog) {
+		if s.phase == peerResuming || len(s.retries)+len(s.waiting) > 0 {
+			if s.owner.out.resumeShard(s.bit(), s.n.b.Now(), s.retries, s.waiting) {
 				s.drain()
 				s.phase = peerServing
 			}
 		}
 	case s.phase.isLocal() && !s.delivering && (s.phase == selfOpening || len(s.retries) > 0):
 		s.delivering = true
-		go s.deliverBacklog() // exits when the backlog is empty or the shard is lost
+		go s.deliverWaiting() // exits when no message waits or the shard is lost
 	}
 }
 
 // failBroken fails each waiting message whose publisher must resend an earlier message. Otherwise
-// the waiting message would overtake the resent one. failBroken is called just before the backlog
-// is delivered. The caller must hold s.mu.
+// the waiting message would overtake the resent one. failBroken is called just before the waiting
+// list is delivered. The caller must hold s.mu.
 func (s *sessionShardRoute) failBroken() {
 	var failed []outgoingMessage
-	for _, list := range [...]*[]outgoingMessage{&s.retries, &s.backlog} {
+	for _, list := range [...]*[]outgoingMessage{&s.retries, &s.waiting} {
 		*list = slices.DeleteFunc(*list, func(l outgoingMessage) bool {
 			broken := l.from.Broken()
 			if broken {
@@ -442,15 +442,15 @@ func (s *sessionShardRoute) failBroken() {
 
 // drain removes and returns all waiting messages, retries first. The caller must hold s.mu.
 func (s *sessionShardRoute) drain() []outgoingMessage {
-	all := append(s.retries, s.backlog...)
-	s.retries, s.backlog = nil, nil
+	all := append(s.retries, s.waiting...)
+	s.retries, s.waiting = nil, nil
 	s.n.endWait(all)
 	return all
 }
 
-// deliverBacklog delivers the waiting messages to the local sessions. When none are left, it tells
+// deliverWaiting delivers the waiting messages to the local sessions. When none are left, it tells
 // the broker to serve the shard and announces the ownership to peers.
-func (s *sessionShardRoute) deliverBacklog() {
+func (s *sessionShardRoute) deliverWaiting() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	defer func() { s.delivering = false }()

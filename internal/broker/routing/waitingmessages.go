@@ -84,7 +84,7 @@ type waitingMessageLimits struct {
 	messages        atomic.Int64
 	expiryScheduled atomic.Bool // a call to expireWaits is scheduled
 	mu              sync.Mutex
-	// slow lists the publishers that are paused until the backlog shrinks. It is guarded by mu.
+	// slow lists the publishers that are paused until fewer messages wait. It is guarded by mu.
 	slow []*broker.Connection
 }
 
@@ -151,7 +151,7 @@ func (n *PeerNodes) throttle(w *forwardingWorker) {
 		n.waiting.mu.Lock()
 		n.waiting.slow = append(n.waiting.slow, connection)
 		n.waiting.mu.Unlock()
-		n.endWait(nil) // the backlog may have shrunk meanwhile; if so, resume immediately
+		n.endWait(nil) // fewer messages may wait by now; if so, resume immediately
 	}
 }
 
@@ -186,7 +186,7 @@ func (n *PeerNodes) expireWaits() {
 		for i := range n.shards {
 			s := &n.shards[i]
 			s.mu.Lock()
-			for _, list := range []*[]outgoingMessage{&s.retries, &s.backlog} {
+			for _, list := range []*[]outgoingMessage{&s.retries, &s.waiting} {
 				*list = slices.DeleteFunc(*list, func(l outgoingMessage) bool {
 					if !l.expired() {
 						return false

@@ -57,7 +57,7 @@ func (con *Controller) monitorHealth() {
 	var start slowStartDetector
 	var load overloadDetector
 	var links map[uint64]linkProbe
-	isBehind := func(l *ClusterLog) bool { return l.isCatchingUp() || links[l.leaderNode()].backlogged && l.isVoter() }
+	isBehind := func(l *ClusterLog) bool { return l.isCatchingUp() || links[l.leaderNode()].isCongested && l.isVoter() }
 	for x, lowChecks := con.o.Peers, 0; ; {
 		logs, flags := x.allLogs(), healthFlags(0)
 		host := con.catalog.log.(*ClusterLog).host

@@ -89,11 +89,12 @@ const busyLinkBytes = 256 << 10
 // linkProbe detects that the Raft messages from one node are queuing up on the link. A replica
 // cannot detect such lag by itself: it learns of the leader's newer entries only from the messages
 // that are still queued. So this node sends a time request (msgTimeRequest) over a busy link. The
-// response waits in the same queue as the Raft messages, and a late response reveals the backlog.
+// response waits in the same queue as the Raft messages, and a late response reveals the
+// congestion.
 type linkProbe struct {
-	received   int64         // bytes received until the last check
-	sent       time.Duration // time of the last check's request since Peers.began; 0 if none
-	backlogged bool
+	received    int64         // bytes received until the last check
+	sent        time.Duration // time of the last check's request since Peers.began; 0 if none
+	isCongested bool
 }
 
 // probeLinks returns the state of each link at this check, given its state at the previous one.
@@ -103,7 +104,7 @@ func (peers *Peers) probeLinks(host *replog.Host, previous map[uint64]linkProbe)
 		old, p := previous[n.Number], linkProbe{received: host.CountReceivedBytes(n.Number)}
 		if p.received-old.received >= busyLinkBytes {
 			peers.mu.Lock()
-			p.backlogged = peers.mu.distances[n.Number].sent < old.sent
+			p.isCongested = peers.mu.distances[n.Number].sent < old.sent
 			peers.mu.Unlock()
 			p.sent = peers.requestTime(n.Number)
 		}

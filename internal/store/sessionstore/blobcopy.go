@@ -72,13 +72,13 @@ type blobWriter struct {
 	running bool
 }
 
-// HasCopyBacklog reports whether so many copies wait that a shard which closes now may not get its
-// own in time.
-func (ss *ShardSet) HasCopyBacklog() bool {
-	const minBacklog = 8 << 20
+// HasManyWaitingCopies reports whether so many copies wait that a shard which closes now may not
+// get its own in time.
+func (ss *ShardSet) HasManyWaitingCopies() bool {
+	const minPending = 8 << 20
 	ss.blobWriter.mu.Lock()
 	defer ss.blobWriter.mu.Unlock()
-	return ss.blobWriter.running && ss.Pending() >= minBacklog
+	return ss.blobWriter.running && ss.Pending() >= minPending
 }
 
 func (w *blobWriter) add(c *blobCopy) {

@@ -81,9 +81,9 @@ func (s *Store) Room() int64 {
 // IsCongested reports whether the logs must stop accepting commands until tables have been written.
 func (s *Store) IsCongested() bool { return s.Room() <= 0 }
 
-// isBacklogged reports whether table writes are failing and the buffer is at least half full. New
+// isCongested reports whether table writes are failing and the buffer is at least half full. New
 // messages should then be rejected.
-func (s *Store) isBacklogged() bool { return s.writeFailure.isFailing() && s.isHalfFull() }
+func (s *Store) isCongested() bool { return s.writeFailure.isFailing() && s.isHalfFull() }
 
 // isHalfFull reports whether the store is running, and at least half of its buffer is in use.
 func (s *Store) isHalfFull() bool {

@@ -310,7 +310,7 @@ func (ss *ShardSet) WatchDisk(full func() bool) { ss.full = full }
 
 // Full reports whether new messages must be rejected, because the disk is below its reserve or
 // tables could not be written for a long time. Messages that were admitted before are still stored.
-func (ss *ShardSet) Full() bool { return ss.full != nil && ss.full() || ss.store.isBacklogged() }
+func (ss *ShardSet) Full() bool { return ss.full != nil && ss.full() || ss.store.isCongested() }
 
 // Failed returns a channel that is closed when the store fails permanently. The node must then
 // stop. Err returns the cause.

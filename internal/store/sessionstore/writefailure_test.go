@@ -99,12 +99,12 @@ func TestFailedTableWritesAreRetried(t *testing.T) {
 		if n, limit := s.Failures()-before, 2+time.Since(began)/firstPause; n > int64(limit) {
 			t.Errorf("%v: %d attempts without a pause", why, n)
 		}
-		if err := s.WriteError(); !errors.Is(err, why) || !s.isBacklogged() || s.Err() != nil {
-			t.Errorf("%v: trouble: %v, behind: %t, failed: %v", why, err, s.isBacklogged(), s.Err())
+		if err := s.WriteError(); !errors.Is(err, why) || !s.isCongested() || s.Err() != nil {
+			t.Errorf("%v: trouble: %v, behind: %t, failed: %v", why, err, s.isCongested(), s.Err())
 		}
 		fs.tables.Store(nil)
 		await(t, "all on disk", func() bool { return s.Durable(1) == m.Index() || s.Sync() == nil })
-		if err := s.WriteError(); err != nil || s.isBacklogged() {
+		if err := s.WriteError(); err != nil || s.isCongested() {
 			t.Errorf("%v is over: trouble: %v", why, err)
 		}
 	}

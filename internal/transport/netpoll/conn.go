@@ -28,8 +28,8 @@ type Conn struct {
 	slot    uint32 // tick of the wheel slot that holds the connection; 0 if none
 
 	// These fields are written with mu held, and may be read without it.
-	flags        atomic.Uint32
-	backlogBytes atomic.Int32 // backlog: bytes that the kernel has not accepted yet
+	flags         atomic.Uint32
+	bufferedBytes atomic.Int32 // bytes that the kernel has not accepted yet
 
 	mu      sync.Mutex
 	out     *outputBuffer // guarded by mu; nil if nothing is pending
@@ -90,7 +90,7 @@ func (c *Conn) Loop() *Loop { return c.loop }
 
 // Send queues the bytes of s. They are written in call order, at the latest when the turn ends.
 // After Close they are dropped. Send never blocks: bytes that the kernel does not accept are
-// buffered in memory; see Backlog.
+// buffered in memory; see Buffered.
 func (c *Conn) Send(t *Turn, s ArenaSlice) { c.send(t, s, sendInOrder) }
 
 func (c *Conn) send(t *Turn, s ArenaSlice, kind sendKind) {
@@ -178,7 +178,7 @@ func (c *Conn) add(t *Turn, s ArenaSlice, kind sendKind) (isDue bool) {
 	return isDue
 }
 
-// Cork holds all unwritten output in memory, as backlog, until Uncork is called. If the connection
+// Cork holds all unwritten output in memory, until Uncork is called. If the connection
 // is closed while corked, that output is discarded.
 func (c *Conn) Cork() {
 	c.mu.Lock()
@@ -192,9 +192,9 @@ func (c *Conn) IsCorked() bool { return c.flags.Load()&flagCorked != 0 }
 // Uncork tells the loop to write the output that Cork held back.
 func (c *Conn) Uncork() { c.loop.Do(c.uncork) }
 
-// Backlog returns the number of output bytes that are buffered because the kernel has not accepted
-// them yet. Handler.Drained is called when the backlog falls to zero.
-func (c *Conn) Backlog() int { return int(c.backlogBytes.Load()) }
+// Buffered returns the number of output bytes that are buffered because the kernel has not accepted
+// them yet. Handler.Drained is called when that number falls to zero.
+func (c *Conn) Buffered() int { return int(c.bufferedBytes.Load()) }
 
 // InputBufferSize returns the size in bytes of the buffer that holds unconsumed input, such as part
 // of a large packet.

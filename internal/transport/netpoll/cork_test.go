@@ -10,7 +10,7 @@ import (
 )
 
 // corking returns handlers that cork the connection, reply to the first input and pass the
-// connection to the test. They send "more" when the backlog has drained.
+// connection to the test. They send "more" when the write buffer has drained.
 func corking(conns chan<- *netpoll.Conn) func(*netpoll.Conn) netpoll.Handler {
 	return func(c *netpoll.Conn) netpoll.Handler {
 		owed := false
@@ -42,7 +42,7 @@ func corked(t *testing.T, conns <-chan *netpoll.Conn, dial func() net.Conn) {
 			t.Fatal(err)
 		}
 		c := <-conns
-		waitFor(t, "the answer is a backlog", func() bool { return c.Backlog() > 0 })
+		waitFor(t, "the answer is buffered", func() bool { return c.Buffered() > 0 })
 		want := ""
 		if uncork {
 			c.Uncork()

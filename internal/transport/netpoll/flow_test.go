@@ -37,7 +37,7 @@ func TestOutputToSlowPeerIsBufferedAndDrained(t *testing.T) {
 	everywhere(t, func(t *testing.T, b netpoll.Backend, tr transport) {
 		drained := make(chan int, 100)
 		s, conns := accepted(t, b, tr, func(c *netpoll.Conn) *script {
-			return &script{drained: func(*netpoll.Turn) { drained <- c.Backlog() }}
+			return &script{drained: func(*netpoll.Turn) { drained <- c.Buffered() }}
 		})
 		slow := tr.dial(t, s.ln.Addr())
 		defer slow.Close()
@@ -47,10 +47,10 @@ func TestOutputToSlowPeerIsBufferedAndDrained(t *testing.T) {
 		for i := range pieces {
 			s.poller.Turn(func(turn *netpoll.Turn) { send(turn, c, sent[i*piece:(i+1)*piece]) })
 		}
-		if c.Backlog() == 0 {
+		if c.Buffered() == 0 {
 			t.Fatal("20 MB went into the kernel; the test needs more")
 		}
-		// Other connections are still served during the backlog.
+		// Other connections are still served meanwhile.
 		other := tr.dial(t, s.ln.Addr())
 		defer other.Close()
 		oc := <-conns
@@ -64,11 +64,11 @@ func TestOutputToSlowPeerIsBufferedAndDrained(t *testing.T) {
 		if _, err := io.ReadFull(slow, got); err != nil || !bytes.Equal(got, sent) {
 			t.Errorf("the slow client got other bytes than were sent, or %v", err)
 		}
-		waitFor(t, "no backlog", func() bool { return c.Backlog() == 0 })
+		waitFor(t, "an empty write buffer", func() bool { return c.Buffered() == 0 })
 		waitFor(t, "Drained", func() bool { return len(drained) > 0 })
 		for len(drained) > 0 {
 			if n := <-drained; n != 0 {
-				t.Errorf("Drained with a backlog of %d", n)
+				t.Errorf("Drained with %d buffered bytes", n)
 			}
 		}
 	})
@@ -76,7 +76,7 @@ func TestOutputToSlowPeerIsBufferedAndDrained(t *testing.T) {
 
 // Output that many connections cannot write is buffered only once, and each still receives all of
 // it in order.
-func TestBlockedConnectionsShareBacklog(t *testing.T) {
+func TestBlockedConnectionsShareBuffers(t *testing.T) {
 	everyBackend(t, func(t *testing.T, b netpoll.Backend) {
 		const peers, piece, pieces = 20, 50_000, 100 // 5 MB for each peer
 		s, conns := accepted(t, b, transports()[1], silent)
@@ -198,7 +198,7 @@ func TestResetIsReportedOnce(t *testing.T) {
 			raw <- conn
 		}
 		c := <-conns
-		// Build up a backlog first.
+		// Fill the write buffer first.
 		s.poller.Turn(func(turn *netpoll.Turn) { send(turn, c, make([]byte, 20<<20)) })
 		inner := <-raw
 		if nc, ok := inner.(interface{ NetConn() net.Conn }); ok {
@@ -609,7 +609,7 @@ func TestTwoTurnsWriteLargeMessages(t *testing.T) {
 			go func() {
 				r := rand.New(rand.NewPCG(uint64(who), 1))
 				for i := range messages {
-					for c.Backlog() > 0 {
+					for c.Buffered() > 0 {
 						runtime.Gosched()
 					}
 					s.poller.Turn(func(turn *netpoll.Turn) {

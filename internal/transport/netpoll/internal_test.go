@@ -31,10 +31,10 @@ func TestRequeueUnwrittenKeepsOrder(t *testing.T) {
 	theirs.segs = append(theirs.segs, turn.End(append(turn.Begin(5), "third"...)))
 	c.out = theirs
 	c.requeueUnwritten(&turn, mine, errAgain)
-	if c.Backlog() != len("first second ") || c.flags.Load()&(flagFull|flagBusy) != flagFull {
-		t.Errorf("backlog %d, flags %b", c.Backlog(), c.flags.Load())
+	if c.Buffered() != len("first second ") || c.flags.Load()&(flagFull|flagBusy) != flagFull {
+		t.Errorf("buffered %d, flags %b", c.Buffered(), c.flags.Load())
 	}
-	c.flush(&turn) // the send buffer is full, so the pending segments join the backlog
+	c.flush(&turn) // the send buffer is full, so the pending segments join the write buffer
 	if got := bytes.Join(c.out.gather(nil), nil); string(got) != "first second third" {
 		t.Errorf("%q", got)
 	}

@@ -411,7 +411,7 @@ func (l *Loop) release(c *Conn) {
 		return
 	}
 	c.flags.Or(flagClosed)
-	c.backlogBytes.Store(0)
+	c.bufferedBytes.Store(0)
 	if c.out != nil && flags&flagBusy == 0 {
 		c.out.drop()
 	}

@@ -330,8 +330,8 @@ func (m *muxStream) flush(t *Turn) {
 		n += s.Len()
 	}
 	if o.size > 0 || n > int(m.window) || c.flags.Load()&flagCorked != 0 {
-		c.moveSegmentsToBacklog(t, o)
-		m.sendBacklog(t)
+		c.bufferSegments(t, o)
+		m.sendBuffered(t)
 		return
 	}
 	b := m.mux.beginFrame(t, muxData, m.number, n)
@@ -341,13 +341,13 @@ func (m *muxStream) flush(t *Turn) {
 	m.mux.conn.queue(t, t.End(b))
 	m.window -= int32(n)
 	o.dropSegments()
-	// The backlog is empty here. The call accounts for any waiting output, and frees the output
-	// buffer if there is none.
-	m.sendBacklog(t)
+	// The write buffer is empty here. The call accounts for any waiting output, and frees the
+	// output buffer if there is none.
+	m.sendBuffered(t)
 }
 
-// sendBacklog sends as much of the backlog as the window allows. The caller must hold c.mu.
-func (m *muxStream) sendBacklog(t *Turn) {
+// sendBuffered sends as much of the write buffer as the window allows. The caller must hold c.mu.
+func (m *muxStream) sendBuffered(t *Turn) {
 	c := &m.conn
 	o := c.out
 	for o.size > 0 && m.window > 0 && c.flags.Load()&flagCorked == 0 {
@@ -357,7 +357,7 @@ func (m *muxStream) sendBacklog(t *Turn) {
 		m.window -= int32(len(b))
 		o.advance(len(b))
 	}
-	c.backlogBytes.Store(o.backlog())
+	c.bufferedBytes.Store(o.buffered())
 	if o.empty() {
 		c.out = nil
 		t.putOutput(o)
@@ -369,15 +369,15 @@ func (m *muxStream) growWindow(t *Turn, n int) {
 	c := &m.conn
 	c.mu.Lock()
 	m.window += int32(n)
-	waited := c.backlogBytes.Load() > 0
+	waited := c.bufferedBytes.Load() > 0
 	if waited {
-		m.sendBacklog(t)
+		m.sendBuffered(t)
 		c.mu.Unlock()
 		for c.refill(t) { // until the window is used up
 		}
 		c.mu.Lock()
 	}
-	drained := waited && c.backlogBytes.Load() == 0
+	drained := waited && c.bufferedBytes.Load() == 0
 	attend := drained && c.flags.Load()&flagClosing != 0 && c.setFlags(flagQueued)
 	c.mu.Unlock()
 	switch {

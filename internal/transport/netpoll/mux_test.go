@@ -45,7 +45,7 @@ func joined(t *testing.T) (a, b net.Conn) {
 func passer(from, to *netpoll.Conn) netpoll.Handler {
 	return &script{
 		data: func(t *netpoll.Turn, b []byte) (int, error) {
-			if to.Backlog() > 0 {
+			if to.Buffered() > 0 {
 				from.Pause()
 				return 0, nil
 			}
@@ -167,9 +167,9 @@ func TestMuxClosesConnectionsThatDoNotRead(t *testing.T) {
 			defer deaf.Close()
 			c := <-conns
 			c.Loop().Post(mailFunc(func(turn *netpoll.Turn) { send(turn, c, make([]byte, 20<<20)) }))
-			// Wait until the backlog stops shrinking.
-			for left := -1; left <= 0 || left != c.Backlog(); time.Sleep(100 * time.Millisecond) {
-				left = c.Backlog()
+			// Wait until the write buffer stops shrinking.
+			for left := -1; left <= 0 || left != c.Buffered(); time.Sleep(100 * time.Millisecond) {
+				left = c.Buffered()
 			}
 			c.Abort()
 			waitFor(t, "only the mux is left", func() bool { return s.poller.Connections() == 1 })

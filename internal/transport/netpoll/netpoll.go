@@ -21,7 +21,7 @@ type Handler interface {
 	// io.EOF if the peer has announced that it is done; the connection then closes without waiting
 	// for the peer.
 	Data(t *Turn, b []byte) (n int, err error)
-	// Drained is called when the connection's backlog falls to zero.
+	// Drained is called when the connection's write buffer becomes empty.
 	Drained(t *Turn)
 	// Alarm is called once when the time set by Conn.SetAlarm expires. For a Mux stream, it is also
 	// called if the peer has closed the stream and reading is still paused Options.Linger later.

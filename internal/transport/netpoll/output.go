@@ -5,16 +5,16 @@ import "slices"
 // outputBuffer holds the pending output of one connection. A connection has one only while output
 // is pending.
 //
-// Pending output has two forms: segments (o.segs) and the backlog (o.left). The backlog is always
-// written before the segments.
+// Pending output has two forms: segments (o.segs) and the write buffer (o.left). The write buffer
+// is always written before the segments.
 //
 //   - Segments refer to bytes in the arenas of turns. The turn that adds a segment flushes the
 //     connection before the turn ends, so no segment outlives its arena. Segments from several
-//     turns may be mixed. The first turn to flush then copies all of them to the backlog, because
-//     only its own arena is guaranteed to stay valid once mu is released.
-//   - The backlog holds copies of bytes that could not be written by the end of their turn. If the
-//     send buffer was full (flagFull), the loop writes them on EPOLLOUT. If another goroutine was
-//     writing (flagBusy), that goroutine writes them next. Connections with identical unwritten
+//     turns may be mixed. The first turn to flush then copies all of them to the write buffer,
+//     because only its own arena is guaranteed to stay valid once mu is released.
+//   - The write buffer holds copies of bytes that could not be written by the end of their turn. If
+//     the send buffer was full (flagFull), the loop writes them on EPOLLOUT. If another goroutine
+//     was writing (flagBusy), that goroutine writes them next. Connections with identical unwritten
 //     bytes share one copy.
 //
 // Only one goroutine writes at a time, and it sets flagBusy instead of holding the mutex during the
@@ -27,12 +27,12 @@ type outputBuffer struct {
 	head        int            // bytes of left[0] already written
 	size        int            // unwritten bytes in left
 	segBytes    int            // bytes that Send has added to segs
-	waiting     []waitingPiece // follows the backlog and the segments; see waitingoutput.go
+	waiting     []waitingPiece // follows the write buffer and the segments; see waitingoutput.go
 	waitingSize int
 	next        *outputBuffer // next entry in the turn's free list
 }
 
-// outputPiece is one buffer of a connection's backlog.
+// outputPiece is one buffer of a connection's write buffer.
 type outputPiece struct {
 	b []byte
 	// shared is true if other connections refer to the same bytes. Otherwise b came from getBuffer
@@ -40,7 +40,7 @@ type outputPiece struct {
 	shared bool
 }
 
-// appendCopy appends a copy of b to the backlog.
+// appendCopy appends a copy of b to the write buffer.
 func (o *outputBuffer) appendCopy(b []byte) {
 	o.size += len(b)
 	ahead := 0 // extra capacity: once a buffer has filled up, more data is likely
@@ -57,8 +57,8 @@ func (o *outputBuffer) appendCopy(b []byte) {
 	}
 }
 
-// appendUnwritten appends the unwritten part of a write to the backlog. pieces is the result of
-// Conn.pieces, and n is the number of bytes that were written.
+// appendUnwritten appends the unwritten part of a write to the write buffer. pieces is the result
+// of Conn.pieces, and n is the number of bytes that were written.
 func (o *outputBuffer) appendUnwritten(t *Turn, pieces [][]byte, n int) {
 	headers := len(pieces) - len(o.segs)
 	for i, b := range pieces {
@@ -75,8 +75,8 @@ func (o *outputBuffer) appendUnwritten(t *Turn, pieces [][]byte, n int) {
 	}
 }
 
-// appendSegment appends s to the backlog, skipping its first n bytes. Connections that buffer the
-// same large segment share one copy.
+// appendSegment appends s to the write buffer, skipping its first n bytes. Connections that buffer
+// the same large segment share one copy.
 func (o *outputBuffer) appendSegment(t *Turn, s ArenaSlice, n int) {
 	if s.Len()-n >= minSharedSize {
 		if b := t.sharedCopy(s); b != nil {
@@ -113,7 +113,7 @@ func (o *outputBuffer) fragmented() bool {
 	return len(o.segs) > many && !slices.ContainsFunc(o.segs, func(s ArenaSlice) bool { return s.Len() >= minSharedSize })
 }
 
-// advance removes the first n bytes from the backlog after they have been written.
+// advance removes the first n bytes from the write buffer after they have been written.
 func (o *outputBuffer) advance(n int) {
 	o.size -= n
 	o.head += n
@@ -133,7 +133,7 @@ func (o *outputBuffer) advance(n int) {
 	}
 }
 
-// gather appends the backlog's buffers to bufs, up to maxGather in total.
+// gather appends the write buffer's buffers to bufs, up to maxGather in total.
 func (o *outputBuffer) gather(bufs [][]byte) [][]byte {
 	for i, p := range o.left {
 		b := p.b
@@ -158,8 +158,8 @@ func (o *outputBuffer) drop() {
 // empty reports whether no output is pending.
 func (o *outputBuffer) empty() bool { return o.size+o.waitingSize == 0 && len(o.segs) == 0 }
 
-// backlog returns the value for Conn.Backlog.
-func (o *outputBuffer) backlog() int32 { return int32(min(o.size+o.waitingSize, 1<<31-1)) }
+// buffered returns the value for Conn.Buffered.
+func (o *outputBuffer) buffered() int32 { return int32(min(o.size+o.waitingSize, 1<<31-1)) }
 
 // pieces returns the segments as byte slices ready for writing. For WebSocket, it prepends a header
 // that makes them a single frame. The result is stored in t.bufs.
@@ -179,8 +179,8 @@ func (c *Conn) pieces(t *Turn, o *outputBuffer) [][]byte {
 	return bufs
 }
 
-// moveSegmentsToBacklog copies all segments to the backlog. The caller must hold mu.
-func (c *Conn) moveSegmentsToBacklog(t *Turn, o *outputBuffer) {
+// bufferSegments copies all segments to the write buffer. The caller must hold mu.
+func (c *Conn) bufferSegments(t *Turn, o *outputBuffer) {
 	bufs := c.pieces(t, o)
 	o.appendUnwritten(t, bufs, 0)
 	clear(bufs)
@@ -188,7 +188,7 @@ func (c *Conn) moveSegmentsToBacklog(t *Turn, o *outputBuffer) {
 }
 
 // flush writes the pending segments. If the kernel does not accept them all, or another goroutine
-// is writing, the remainder goes to the backlog.
+// is writing, the remainder goes to the write buffer.
 func (c *Conn) flush(t *Turn) {
 	if c.ext != nil && c.ext.tls != nil {
 		c.ext.tls.flush(t)
@@ -206,15 +206,15 @@ func (c *Conn) flush(t *Turn) {
 	}
 	flags := c.flags.Load()
 	if flags&flagsPostponed != 0 {
-		c.moveSegmentsToBacklog(t, o)
+		c.bufferSegments(t, o)
 		c.deferWrite(o, flags)
 		c.mu.Unlock()
 		return
 	}
 	c.flags.Or(flagBusy)
 	if o.hasForeignSegments(t) || o.fragmented() {
-		c.moveSegmentsToBacklog(t, o)
-		c.writeBacklogAndUnlock(t, nil)
+		c.bufferSegments(t, o)
+		c.writeBufferedAndUnlock(t, nil)
 		return
 	}
 	c.out = nil
@@ -238,7 +238,7 @@ func (c *Conn) flush(t *Turn) {
 	c.requeueUnwritten(t, o, err)
 }
 
-// writeBytes writes b after the backlog and before any pending segments.
+// writeBytes writes b after the write buffer and before any pending segments.
 func (c *Conn) writeBytes(t *Turn, b []byte) {
 	c.mu.Lock()
 	flags := c.flags.Load()
@@ -264,8 +264,8 @@ func (c *Conn) writeBytes(t *Turn, b []byte) {
 	c.requeueUnwritten(t, o, err)
 }
 
-// deferWrite arranges for bytes just added to the backlog to be written later, or drops them if the
-// connection is broken or closed. The caller must hold mu.
+// deferWrite arranges for bytes just added to the write buffer to be written later, or drops them
+// if the connection is broken or closed. The caller must hold mu.
 func (c *Conn) deferWrite(o *outputBuffer, flags uint32) {
 	switch {
 	case flags&(flagBroken|flagClosed) != 0:
@@ -273,20 +273,20 @@ func (c *Conn) deferWrite(o *outputBuffer, flags uint32) {
 			o.drop()
 		}
 	case flags&flagCorked != 0:
-		c.backlogBytes.Store(o.backlog())
+		c.bufferedBytes.Store(o.buffered())
 	case flags&flagPortable != 0:
 		c.ext.std.startWriter()
 	case flags&flagFull != 0:
-		c.backlogBytes.Store(o.backlog())
+		c.bufferedBytes.Store(o.buffered())
 	} // with only flagBusy set, the writing goroutine picks up the new bytes
 }
 
-// uncork clears flagCorked and resumes writing the backlog.
+// uncork clears flagCorked and resumes writing the write buffer.
 func (c *Conn) uncork(t *Turn) {
 	c.mu.Lock()
 	flags := c.flags.And(^flagCorked)
 	switch {
-	case flags&flagClosed != 0 || c.out == nil || c.out.backlog() == 0:
+	case flags&flagClosed != 0 || c.out == nil || c.out.buffered() == 0:
 	case c.ext != nil && c.ext.stream != nil:
 		defer c.ext.stream.growWindow(t, 0)
 	case flags&flagPortable != 0:
@@ -340,19 +340,19 @@ func (c *Conn) requeueUnwritten(t *Turn, o *outputBuffer, err error) {
 			c.out, o = o, nil
 		}
 	}
-	c.writeBacklogAndUnlock(t, err)
+	c.writeBufferedAndUnlock(t, err)
 	if o != nil {
 		t.putOutput(o)
 	}
 }
 
-// writeBacklogAndUnlock writes the backlog until it is empty or the kernel accepts no more. The
-// argument err is the result of the preceding write, if any. It must be called with mu held and
+// writeBufferedAndUnlock writes the write buffer until it is empty or the kernel accepts no more.
+// The argument err is the result of the preceding write, if any. It must be called with mu held and
 // flagBusy set. It clears the flag and unlocks mu.
-func (c *Conn) writeBacklogAndUnlock(t *Turn, err error) {
+func (c *Conn) writeBufferedAndUnlock(t *Turn, err error) {
 	for err == nil && c.out != nil && c.out.size > 0 && c.flags.Load()&(flagAborting|flagCorked) == 0 {
 		o, fd := c.out, c.fd
-		// Other goroutines may append to the backlog during the write. That is safe, because
+		// Other goroutines may append to the write buffer during the write. That is safe, because
 		// appending neither moves nor changes the bytes that bufs refers to.
 		bufs := o.gather(t.bufs[:0])
 		c.mu.Unlock()
@@ -373,7 +373,7 @@ func (c *Conn) writeBacklogAndUnlock(t *Turn, err error) {
 	}
 }
 
-// drain resumes writing the backlog when the socket becomes writable.
+// drain resumes writing the write buffer when the socket becomes writable.
 func (c *Conn) drain(t *Turn) {
 	// The limit keeps one connection from occupying the loop. flagFull stays set while output is
 	// waiting, so another event follows for the rest.
@@ -384,7 +384,7 @@ func (c *Conn) drain(t *Turn) {
 			return
 		}
 		c.flags.Or(flagBusy)
-		c.writeBacklogAndUnlock(t, nil)
+		c.writeBufferedAndUnlock(t, nil)
 		if !c.refill(t) {
 			break
 		}
@@ -394,8 +394,8 @@ func (c *Conn) drain(t *Turn) {
 	}
 }
 
-// recordWriteResult updates the flags, backlog size and epoll event mask after a write. The caller
-// must hold mu.
+// recordWriteResult updates the flags, write buffer size and epoll event mask after a write. The
+// caller must hold mu.
 func (c *Conn) recordWriteResult(t *Turn, err error) {
 	flags := c.flags.Load()
 	switch {
@@ -404,8 +404,8 @@ func (c *Conn) recordWriteResult(t *Turn, err error) {
 			c.out.drop()
 		}
 		c.flags.Or(flagBroken)
-	case c.out != nil && c.out.backlog() > 0:
-		c.backlogBytes.Store(c.out.backlog())
+	case c.out != nil && c.out.buffered() > 0:
+		c.bufferedBytes.Store(c.out.buffered())
 		switch flags & (flagFull | flagCorked) {
 		case 0:
 			c.flags.Or(flagFull)
@@ -416,7 +416,7 @@ func (c *Conn) recordWriteResult(t *Turn, err error) {
 		}
 		return
 	}
-	c.backlogBytes.Store(0)
+	c.bufferedBytes.Store(0)
 	if flags&flagFull != 0 {
 		c.flags.And(^flagFull)
 		c.updateInterest()

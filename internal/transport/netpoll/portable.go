@@ -110,7 +110,7 @@ func (p *portableConn) resume(t *Turn) {
 // Conn.mu.
 func (p *portableConn) startWriter() {
 	c := p.c
-	c.backlogBytes.Store(c.out.backlog())
+	c.bufferedBytes.Store(c.out.buffered())
 	if c.flags.Load()&flagBusy == 0 {
 		c.flags.Or(flagBusy)
 		if p.pending != nil {
@@ -121,7 +121,7 @@ func (p *portableConn) startWriter() {
 	}
 }
 
-// runWriter writes the backlog once for each signal, until the channel is closed.
+// runWriter writes the write buffer once for each signal, until the channel is closed.
 func (p *portableConn) runWriter(pending <-chan struct{}) {
 	bufs := make([][]byte, maxGather)
 	for range pending {
@@ -152,7 +152,7 @@ func writePieces(conn net.Conn, pieces net.Buffers) (int64, error) {
 }
 
 // write runs on the connection's writer goroutine, with bufs as scratch space. It returns when the
-// backlog is empty, or when a write fails, for example because conn was closed.
+// write buffer is empty, or when a write fails, for example because conn was closed.
 func (p *portableConn) write(bufs [][]byte) {
 	c, began := p.c, time.Now()
 	var err error
@@ -166,7 +166,7 @@ func (p *portableConn) write(bufs [][]byte) {
 		p.c.loop.poller.calls.writes.Add(1)
 		c.mu.Lock()
 		o.advance(int(n))
-		c.backlogBytes.Store(o.backlog())
+		c.bufferedBytes.Store(o.buffered())
 	}
 	if err != nil && c.out != nil {
 		c.out.drop()
@@ -175,8 +175,8 @@ func (p *portableConn) write(bufs [][]byte) {
 	if c.out != nil && c.out.empty() {
 		c.out = nil
 	}
-	if c.out == nil || c.out.backlog() == 0 {
-		c.backlogBytes.Store(0)
+	if c.out == nil || c.out.buffered() == 0 {
+		c.bufferedBytes.Store(0)
 	}
 	c.flags.And(^flagBusy)
 	attend := c.flags.Load()&(flagClosing|flagAborting|flagBroken) != 0 && c.setFlags(flagQueued)
@@ -196,8 +196,8 @@ func (p *portableConn) awake() int64 {
 	return awake
 }
 
-// drainedTask is a task that passes on waiting output, or else calls Handler.Drained if the backlog
-// is empty.
+// drainedTask is a task that passes on waiting output, or else calls Handler.Drained if the write
+// buffer is empty.
 type drainedTask portableConn
 
 // minLoopDelay is the shortest wait of a drainedTask that shows a busy loop.
@@ -209,7 +209,7 @@ func (d *drainedTask) RunTask(t *Turn) {
 	if (*portableConn)(d).awake() > d.loopLateAt.Load() {
 		size *= maxRefills
 	}
-	if c := d.c; !c.refillWith(t, size) && c.handler != nil && c.flags.Load()&flagsNoSend == 0 && c.backlogBytes.Load() == 0 {
+	if c := d.c; !c.refillWith(t, size) && c.handler != nil && c.flags.Load()&flagsNoSend == 0 && c.bufferedBytes.Load() == 0 {
 		c.handler.Drained(t)
 	}
 }

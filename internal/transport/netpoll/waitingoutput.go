@@ -5,8 +5,8 @@ package netpoll
 // output waits unframed and unencrypted, so that SendUrgent can still get ahead of it.
 //
 // An urgent send thus waits only behind the data in the kernel (maxUnsent bytes and one record),
-// about outputQuantum bytes in the backlog, and the rest of the sends that crossed these limits. A
-// record is a run of writes that ends with MSG_EOR; see Conn.endsRecord.
+// about outputQuantum bytes in the write buffer, and the rest of the sends that crossed these
+// limits. A record is a run of writes that ends with MSG_EOR; see Conn.endsRecord.
 
 const (
 	// maxUnsent is TCP_NOTSENT_LOWAT: a socket takes no more while it has this many unsent bytes.
@@ -67,7 +67,7 @@ func (c *Conn) mustWait() bool {
 func (c *Conn) appendWaiting(t *Turn, s ArenaSlice, isContinuation bool) {
 	o := c.out
 	o.waitingSize += s.Len()
-	c.backlogBytes.Store(o.backlog())
+	c.bufferedBytes.Store(o.buffered())
 	if s.Len() >= minSharedSize {
 		if b := t.sharedCopy(s); b != nil {
 			o.waiting = append(o.waiting, waitingPiece{outputPiece{b, true}, isContinuation})
@@ -116,8 +116,8 @@ func (o *outputBuffer) dropWaiting() {
 	o.waiting, o.waitingSize = nil, 0
 }
 
-// refill passes on the next quantum of waiting output if the backlog is empty, and reports whether
-// it did. It must be called on the loop.
+// refill passes on the next quantum of waiting output if the write buffer is empty, and reports
+// whether it did. It must be called on the loop.
 func (c *Conn) refill(t *Turn) bool { return c.refillWith(t, outputQuantum) }
 
 // refillWith is like refill, but passes on about size bytes.

@@ -30,9 +30,9 @@ const (
 	closeInvalid     = 1007
 	closeTooBig      = 1009
 
-	// maxPongBacklog is the output backlog, in bytes, at which the peer's pings are no longer
+	// maxPongBuffered is the buffered output, in bytes, at which the peer's pings are no longer
 	// answered.
-	maxPongBacklog = 64 << 10
+	maxPongBuffered = 64 << 10
 )
 
 // wsError is the reason for closing a WebSocket connection. The closing field is true if the peer
@@ -232,7 +232,7 @@ func (w *wsLayer) handleControl(c *Conn, t *Turn, payload []byte) *wsError {
 	}
 	switch w.op {
 	case opPing:
-		if c.Backlog() < maxPongBacklog {
+		if c.Buffered() < maxPongBuffered {
 			var frame [2 + maxControl]byte
 			c.sendRaw(t, append(frameHeader(frame[:0], opPong, len(payload)), payload...))
 		}

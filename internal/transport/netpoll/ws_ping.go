@@ -37,12 +37,12 @@ func (w *wsLayer) setAlarm(tick uint32) uint32 {
 }
 
 // ping sends a WebSocket ping if one is due, and reports whether the handler's alarm is due. The
-// ping is skipped if the connection has an output backlog.
+// ping is skipped if the connection has buffered output.
 func (l *Loop) ping(c *Conn) (due bool) {
 	ws := c.ext.ws
 	if l.wheel.isDue(ws.ping) {
 		ws.ping = l.wheel.after(l.poller.listener(c).cfg.WebSocket.PingInterval)
-		if c.Backlog() == 0 {
+		if c.Buffered() == 0 {
 			c.sendRaw(&l.turn, pingFrame)
 		}
 	}
