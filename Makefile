@@ -66,7 +66,7 @@ deps: ## unpack the servers and clients that tests need under bin/; as root, als
 
 # go test starts packages in the order given, so the longest ones come first. Many tests mostly wait, so more
 # packages run at once than there are cores.
-LONGEST     := ./test/cluster ./test/clients ./test/spec ./test/page ./test/connectors ./test/hostile ./test/lint ./test/upkeep ./test/tutorial ./test/durable
+LONGEST     := ./test/cluster ./test/clients ./test/spec ./test/dashboard ./test/connectors ./test/hostile ./test/lint ./test/datadir ./test/tutorial ./test/queues
 PACKAGES    ?= $(LONGEST) $$($(GO) list ./... | grep -v '/test/sim$$')
 
 test: deps ## run all fast tests and end-to-end tests of each area (PACKAGES=./internal/broker selects packages)
@@ -90,12 +90,12 @@ test-variants: ## run the tests that need another build configuration: planted l
 	$(GO) test -count=1 -tags $(TAGS),nextlevel ./internal/store/datadir ./internal/cluster/catalog ./internal/cluster/mesh ./internal/cluster/replicas ./internal/node/storage
 	[ "$$($(GO) env GOOS)/$$($(GO) env GOARCH)" != linux/amd64 ] || GOARCH=386 $(GO) test -count=1 ./internal/config
 
-# These targets run tests of the full suite (see test/tier).
+# These targets run tests of the full suite (see test/support/tier).
 test-slow test-variants release-test kubernetes: export MILLRACE_TEST_TIER = full
 
 # Tests that start many processes take minutes with the race detector, so `make race` skips them. Select them
 # explicitly, as in `make race RACE=./test/cluster`.
-RACE        ?= $$($(GO) list ./... | grep -vE 'internal/cli/chaos|/tools/|/test/') ./test/durable ./test/connectors ./test/spec
+RACE        ?= $$($(GO) list ./... | grep -vE 'internal/cli/chaos|/tools/|/test/') ./test/queues ./test/connectors ./test/spec
 race: ## run the gate's tests with the race detector (RACE=./internal/broker selects packages)
 	@CGO_ENABLED=1 scripts/test '-race -tags pebblegozstd -timeout 30m' $(RACE)
 

@@ -6,9 +6,10 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/millrace-mq/millrace/test/tier"
-	"github.com/millrace-mq/millrace/topic"
 	"pgregory.net/rapid"
+
+	"github.com/millrace-mq/millrace/test/support/tier"
+	"github.com/millrace-mq/millrace/topic"
 )
 
 type sub struct{ id int }

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/millrace-mq/millrace/test/testcert"
+	"github.com/millrace-mq/millrace/test/support/testcert"
 )
 
 // writeCertificates changes to a new directory and writes NAME.pem and NAME.key for the CAs ca and

@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/test/testcert"
+	"github.com/millrace-mq/millrace/test/support/testcert"
 )
 
 // SIGHUP applies the reloadable settings and logs the settings that need a restart. An invalid file

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/millrace-mq/millrace/test/need"
+	"github.com/millrace-mq/millrace/test/support/need"
 )
 
 // Adding the first user turns on authentication. The test uses the user commands from the README.

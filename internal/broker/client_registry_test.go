@@ -4,9 +4,10 @@ import (
 	"fmt"
 	"testing"
 
-	"github.com/millrace-mq/millrace/internal/protocol/session"
-	"github.com/millrace-mq/millrace/test/tier"
 	"pgregory.net/rapid"
+
+	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/test/support/tier"
 )
 
 // The client table behaves like a map, even with frequent hash collisions.

@@ -10,7 +10,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 	"github.com/millrace-mq/millrace/mqtt"
-	"github.com/millrace-mq/millrace/test/tier"
+	"github.com/millrace-mq/millrace/test/support/tier"
 )
 
 // TestIdleClientBytes measures the broker's heap use per idle client: socket, Connection, Client,

@@ -8,8 +8,8 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/node/storage"
-	"github.com/millrace-mq/millrace/test/faultydisk"
-	"github.com/millrace-mq/millrace/test/wire"
+	"github.com/millrace-mq/millrace/test/support/faultydisk"
+	"github.com/millrace-mq/millrace/test/support/wire"
 )
 
 // On a single node too, no acknowledgement of a change to a persistent session is sent unless the

@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"github.com/millrace-mq/millrace/internal/config"
-	"github.com/millrace-mq/millrace/test/wire"
+	"github.com/millrace-mq/millrace/test/support/wire"
 )
 
 // formatDynsec returns a dynamic security file that gives anonymous clients one subscribe ACL, and

@@ -7,7 +7,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/mqtt"
-	"github.com/millrace-mq/millrace/test/wire"
+	"github.com/millrace-mq/millrace/test/support/wire"
 )
 
 const marker = message.EndMarkerTopic

@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"github.com/millrace-mq/millrace/internal/config"
-	"github.com/millrace-mq/millrace/test/wire"
+	"github.com/millrace-mq/millrace/test/support/wire"
 )
 
 const readerRules = "rules:\n  - {clients: [\"reader*\"], allow: subscribe}\n"

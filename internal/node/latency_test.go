@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace"
-	"github.com/millrace-mq/millrace/test/wire"
+	"github.com/millrace-mq/millrace/test/support/wire"
 )
 
 // joinWorker connects a persistent member of a shared subscription group, and a device.

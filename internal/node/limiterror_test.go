@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"github.com/millrace-mq/millrace/internal/config"
-	"github.com/millrace-mq/millrace/test/wire"
+	"github.com/millrace-mq/millrace/test/support/wire"
 )
 
 // When a client exceeds a limit, the log names that setting with its value, and no other limit.

@@ -13,7 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/access/users"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/mqtt"
-	"github.com/millrace-mq/millrace/test/wire"
+	"github.com/millrace-mq/millrace/test/support/wire"
 )
 
 func TestClusterKeepsItsRulesThroughMistakes(t *testing.T) {

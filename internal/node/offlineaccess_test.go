@@ -7,8 +7,8 @@ import (
 
 	"github.com/millrace-mq/millrace"
 	settings "github.com/millrace-mq/millrace/internal/config"
-	"github.com/millrace-mq/millrace/test/database"
-	"github.com/millrace-mq/millrace/test/wire"
+	"github.com/millrace-mq/millrace/test/support/database"
+	"github.com/millrace-mq/millrace/test/support/wire"
 )
 
 func writeRulesFile(t *testing.T, cfg *millrace.Config, text string) {

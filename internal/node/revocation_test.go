@@ -20,7 +20,7 @@ import (
 
 	"github.com/millrace-mq/millrace"
 	"github.com/millrace-mq/millrace/internal/transport/client"
-	"github.com/millrace-mq/millrace/test/testcert"
+	"github.com/millrace-mq/millrace/test/support/testcert"
 )
 
 // encodeVersion1List returns a version 1 revocation list, as `openssl ca -gencrl` writes it by

@@ -16,7 +16,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/config"
-	"github.com/millrace-mq/millrace/test/wire"
+	"github.com/millrace-mq/millrace/test/support/wire"
 )
 
 // BenchmarkPublishWithRules measures the CPU time of one 100-byte QoS 0 message, sent in batches of

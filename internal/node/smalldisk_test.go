@@ -10,8 +10,8 @@ import (
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/node/storage"
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
-	"github.com/millrace-mq/millrace/test/faultydisk"
-	"github.com/millrace-mq/millrace/test/wire"
+	"github.com/millrace-mq/millrace/test/support/faultydisk"
+	"github.com/millrace-mq/millrace/test/support/wire"
 )
 
 // replaceRetained publishes incompressible retained messages of 200 KB to ten topics in turn.

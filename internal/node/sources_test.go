@@ -18,8 +18,8 @@ import (
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/config/mosquitto"
 	"github.com/millrace-mq/millrace/mqtt"
-	"github.com/millrace-mq/millrace/test/database"
-	"github.com/millrace-mq/millrace/test/wire"
+	"github.com/millrace-mq/millrace/test/support/database"
+	"github.com/millrace-mq/millrace/test/support/wire"
 )
 
 // sourceRig is a node whose users and permissions are in an HTTP service or in PostgreSQL. Each

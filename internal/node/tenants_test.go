@@ -20,8 +20,8 @@ import (
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/mqtt"
-	"github.com/millrace-mq/millrace/test/testcert"
-	"github.com/millrace-mq/millrace/test/wire"
+	"github.com/millrace-mq/millrace/test/support/testcert"
+	"github.com/millrace-mq/millrace/test/support/wire"
 )
 
 // newTenantRig returns a node with anna in the tenant a, ben in the tenant b, and ops in all.

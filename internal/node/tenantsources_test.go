@@ -18,9 +18,9 @@ import (
 	"github.com/millrace-mq/millrace/internal/access/users"
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/mqtt"
-	"github.com/millrace-mq/millrace/test/database"
-	"github.com/millrace-mq/millrace/test/testcert"
-	"github.com/millrace-mq/millrace/test/wire"
+	"github.com/millrace-mq/millrace/test/support/database"
+	"github.com/millrace-mq/millrace/test/support/testcert"
+	"github.com/millrace-mq/millrace/test/support/wire"
 )
 
 // tenantSourceCases gives the client's tenant when one source is absent, empty, a, b and *. That is

@@ -12,8 +12,8 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/node/storage"
-	"github.com/millrace-mq/millrace/test/faultydisk"
-	"github.com/millrace-mq/millrace/test/wire"
+	"github.com/millrace-mq/millrace/test/support/faultydisk"
+	"github.com/millrace-mq/millrace/test/support/wire"
 )
 
 // retainedPayload returns the payload of a topic's retained message, or "" if there is none.

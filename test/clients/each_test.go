@@ -6,10 +6,10 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/millrace-mq/millrace/test/need"
-	"github.com/millrace-mq/millrace/test/target"
-	"github.com/millrace-mq/millrace/test/tier"
-	"github.com/millrace-mq/millrace/test/wire"
+	"github.com/millrace-mq/millrace/test/support/need"
+	"github.com/millrace-mq/millrace/test/support/target"
+	"github.com/millrace-mq/millrace/test/support/tier"
+	"github.com/millrace-mq/millrace/test/support/wire"
 )
 
 // perQoS is how many messages each client publishes at each QoS.

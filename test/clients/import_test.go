@@ -18,9 +18,9 @@ import (
 	"github.com/millrace-mq/millrace"
 	"github.com/millrace-mq/millrace/internal/config"
 	mosquittoconf "github.com/millrace-mq/millrace/internal/config/mosquitto"
-	"github.com/millrace-mq/millrace/test/testcert"
-	"github.com/millrace-mq/millrace/test/tier"
-	"github.com/millrace-mq/millrace/test/wire"
+	"github.com/millrace-mq/millrace/test/support/testcert"
+	"github.com/millrace-mq/millrace/test/support/tier"
+	"github.com/millrace-mq/millrace/test/support/wire"
 )
 
 // imported holds Mosquitto configurations from distribution packages and typical user setups.

@@ -14,9 +14,9 @@ import (
 	"testing"
 
 	mosquittoconf "github.com/millrace-mq/millrace/internal/config/mosquitto"
-	"github.com/millrace-mq/millrace/test/need"
-	"github.com/millrace-mq/millrace/test/tier"
-	"github.com/millrace-mq/millrace/test/wire"
+	"github.com/millrace-mq/millrace/test/support/need"
+	"github.com/millrace-mq/millrace/test/support/tier"
+	"github.com/millrace-mq/millrace/test/support/wire"
 )
 
 // The following lists have every option of mosquitto.conf(5); generateFiles writes the structural

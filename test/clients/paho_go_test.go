@@ -14,7 +14,7 @@ import (
 	"github.com/eclipse/paho.golang/paho"
 	mqtt3 "github.com/eclipse/paho.mqtt.golang"
 
-	"github.com/millrace-mq/millrace/test/wire"
+	"github.com/millrace-mq/millrace/test/support/wire"
 )
 
 // pahoGo3 drives eclipse/paho.mqtt.golang (MQTT 3.1.1) in this process.

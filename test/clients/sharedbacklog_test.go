@@ -6,9 +6,9 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/millrace-mq/millrace/test/process"
-	"github.com/millrace-mq/millrace/test/target"
-	"github.com/millrace-mq/millrace/test/wire"
+	"github.com/millrace-mq/millrace/test/support/process"
+	"github.com/millrace-mq/millrace/test/support/target"
+	"github.com/millrace-mq/millrace/test/support/wire"
 )
 
 // Paho and MQTT.js workers with persistent sessions are replaced under new names, while each node

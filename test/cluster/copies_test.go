@@ -12,8 +12,8 @@ import (
 
 	"github.com/millrace-mq/millrace"
 	"github.com/millrace-mq/millrace/internal/store/datadir"
-	"github.com/millrace-mq/millrace/test/process"
-	"github.com/millrace-mq/millrace/test/tier"
+	"github.com/millrace-mq/millrace/test/support/process"
+	"github.com/millrace-mq/millrace/test/support/tier"
 )
 
 // snapshot copies a node's data directory while the node is paused, like a virtual machine

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/test/tier"
+	"github.com/millrace-mq/millrace/test/support/tier"
 )
 
 var deaths = flag.Int("deaths", 2, "how many times a node is killed in TestNodesDieUnderLoad")

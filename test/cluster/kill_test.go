@@ -3,7 +3,7 @@ package cluster
 import (
 	"testing"
 
-	"github.com/millrace-mq/millrace/test/tier"
+	"github.com/millrace-mq/millrace/test/support/tier"
 )
 
 // An acknowledged message survives when any one node is killed. It is identical in the log of every

@@ -11,7 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
-	"github.com/millrace-mq/millrace/test/tier"
+	"github.com/millrace-mq/millrace/test/support/tier"
 )
 
 // The last disconnect of a persistent session survives the loss of its owner, and a restart of all

@@ -14,9 +14,9 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/node/migration"
-	"github.com/millrace-mq/millrace/test/need"
-	"github.com/millrace-mq/millrace/test/process"
-	"github.com/millrace-mq/millrace/test/wire"
+	"github.com/millrace-mq/millrace/test/support/need"
+	"github.com/millrace-mq/millrace/test/support/process"
+	"github.com/millrace-mq/millrace/test/support/wire"
 )
 
 // writeMosquittoDB runs Mosquitto with the given options, calls use with its address, stops it,

@@ -11,7 +11,7 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/millrace-mq/millrace/test/wire"
+	"github.com/millrace-mq/millrace/test/support/wire"
 )
 
 var (

@@ -18,8 +18,8 @@ import (
 	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
-	"github.com/millrace-mq/millrace/test/process"
-	"github.com/millrace-mq/millrace/test/tier"
+	"github.com/millrace-mq/millrace/test/support/process"
+	"github.com/millrace-mq/millrace/test/support/tier"
 )
 
 // command runs the CLI against a node, and returns the output and whether the exit status was 0.

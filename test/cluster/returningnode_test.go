@@ -11,8 +11,8 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/cluster/replicas"
 	"github.com/millrace-mq/millrace/mqtt"
-	"github.com/millrace-mq/millrace/test/tier"
-	"github.com/millrace-mq/millrace/test/wire"
+	"github.com/millrace-mq/millrace/test/support/tier"
+	"github.com/millrace-mq/millrace/test/support/wire"
 )
 
 // A node that was declared dead returns while its wills are being published. New connections must

@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"github.com/millrace-mq/millrace/internal/node/adminapi"
-	"github.com/millrace-mq/millrace/test/tier"
+	"github.com/millrace-mq/millrace/test/support/tier"
 )
 
 // The time series of the cluster and of a queue keep their past when a node fails.

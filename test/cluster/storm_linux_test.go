@@ -16,7 +16,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/cli/bench"
 	"github.com/millrace-mq/millrace/mqtt"
-	"github.com/millrace-mq/millrace/test/tier"
+	"github.com/millrace-mq/millrace/test/support/tier"
 )
 
 var stormSessions = flag.Int("sessions", 2000, "number of sessions that reconnect at once in TestStorm")

@@ -7,8 +7,8 @@ import (
 	"testing"
 
 	"github.com/millrace-mq/millrace/mqtt"
-	"github.com/millrace-mq/millrace/test/process"
-	"github.com/millrace-mq/millrace/test/wire"
+	"github.com/millrace-mq/millrace/test/support/process"
+	"github.com/millrace-mq/millrace/test/support/wire"
 )
 
 // This file has the neighbors of TestTenantsObserveWhatTheyObserveAlone that belong to no tenant or

@@ -12,7 +12,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/mqtt"
-	"github.com/millrace-mq/millrace/test/wire"
+	"github.com/millrace-mq/millrace/test/support/wire"
 )
 
 // A tenant is deleted while the node that runs the deletion is killed. A new tenant of that name

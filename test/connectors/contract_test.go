@@ -16,7 +16,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/millrace-mq/millrace/test/database"
+	"github.com/millrace-mq/millrace/test/support/database"
 )
 
 // This file is the part of the conformance suite in which a fault ends. Every type must then

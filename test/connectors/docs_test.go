@@ -11,11 +11,11 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/test/process"
+	"github.com/millrace-mq/millrace/test/support/process"
 
-	"github.com/millrace-mq/millrace/test/testcert"
-	"github.com/millrace-mq/millrace/test/tier"
-	"github.com/millrace-mq/millrace/test/wire"
+	"github.com/millrace-mq/millrace/test/support/testcert"
+	"github.com/millrace-mq/millrace/test/support/tier"
+	"github.com/millrace-mq/millrace/test/support/wire"
 )
 
 // The example connectors in the documentation start unchanged and try to reach their remote

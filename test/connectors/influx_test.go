@@ -13,8 +13,8 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/node/adminapi"
-	"github.com/millrace-mq/millrace/test/database"
-	"github.com/millrace-mq/millrace/test/wire"
+	"github.com/millrace-mq/millrace/test/support/database"
+	"github.com/millrace-mq/millrace/test/support/wire"
 )
 
 func startInfluxEndpoint(t *testing.T, e *endpoint) {

@@ -15,8 +15,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/millrace-mq/millrace/test/process"
-	"github.com/millrace-mq/millrace/test/wire"
+	"github.com/millrace-mq/millrace/test/support/process"
+	"github.com/millrace-mq/millrace/test/support/wire"
 )
 
 // Kafka records arrive in order for each key, even though Kafka fails intermittently and the node

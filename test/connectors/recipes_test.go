@@ -8,10 +8,10 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/millrace-mq/millrace/test/database"
-	"github.com/millrace-mq/millrace/test/need"
-	"github.com/millrace-mq/millrace/test/process"
-	"github.com/millrace-mq/millrace/test/wire"
+	"github.com/millrace-mq/millrace/test/support/database"
+	"github.com/millrace-mq/millrace/test/support/need"
+	"github.com/millrace-mq/millrace/test/support/process"
+	"github.com/millrace-mq/millrace/test/support/wire"
 )
 
 // Each recipe has five code blocks: tables, configuration, commands, a query and its output.

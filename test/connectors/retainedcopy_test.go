@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"github.com/millrace-mq/millrace/internal/protocol/message"
-	"github.com/millrace-mq/millrace/test/wire"
+	"github.com/millrace-mq/millrace/test/support/wire"
 )
 
 // Mosquitto drops the retained messages that exceed its queue, and the bridge copies them anyway.

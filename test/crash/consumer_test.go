@@ -7,7 +7,7 @@ import (
 
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/test/crash/check"
-	"github.com/millrace-mq/millrace/test/device"
+	"github.com/millrace-mq/millrace/test/support/device"
 )
 
 // consumer is a member of a consumer group. The device's lock guards the fields that follow it.

@@ -6,9 +6,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/test/device"
-	"github.com/millrace-mq/millrace/test/process"
-	"github.com/millrace-mq/millrace/test/tier"
+	"github.com/millrace-mq/millrace/test/support/device"
+	"github.com/millrace-mq/millrace/test/support/process"
+	"github.com/millrace-mq/millrace/test/support/tier"
 )
 
 // QoS 2 messages from durable sessions are stored exactly once whenever the node is killed, also by

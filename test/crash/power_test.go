@@ -19,8 +19,8 @@ import (
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/node"
 	"github.com/millrace-mq/millrace/internal/node/storage"
-	"github.com/millrace-mq/millrace/test/faultydisk"
-	"github.com/millrace-mq/millrace/test/tier"
+	"github.com/millrace-mq/millrace/test/support/faultydisk"
+	"github.com/millrace-mq/millrace/test/support/tier"
 )
 
 var cutsWanted = flag.Int("cuts", 0, "number of writes at which to cut the power (make test-long NAME=powerloss); 0 uses a small fixed set, -1 uses every write")

@@ -5,7 +5,7 @@ import (
 
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/test/crash/check"
-	"github.com/millrace-mq/millrace/test/device"
+	"github.com/millrace-mq/millrace/test/support/device"
 )
 
 // producer publishes to a queue. A producer that uses QoS 2 or a dedup-id resends unanswered

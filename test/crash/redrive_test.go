@@ -11,9 +11,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/test/device"
-	"github.com/millrace-mq/millrace/test/process"
-	"github.com/millrace-mq/millrace/test/tier"
+	"github.com/millrace-mq/millrace/test/support/device"
+	"github.com/millrace-mq/millrace/test/support/process"
+	"github.com/millrace-mq/millrace/test/support/tier"
 )
 
 // redriven is the node's response to a redrive request.

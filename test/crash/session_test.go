@@ -7,7 +7,7 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/millrace-mq/millrace/test/device"
+	"github.com/millrace-mq/millrace/test/support/device"
 )
 
 // sessions is a workload of publishers at every QoS, two subscribers with durable sessions, and

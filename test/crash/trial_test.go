@@ -12,7 +12,7 @@ import (
 
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/test/crash/check"
-	"github.com/millrace-mq/millrace/test/device"
+	"github.com/millrace-mq/millrace/test/support/device"
 )
 
 // trial is a queue under load, with a record of all events.

@@ -12,8 +12,8 @@ import (
 
 	"go.yaml.in/yaml/v4"
 
-	"github.com/millrace-mq/millrace/test/need"
-	"github.com/millrace-mq/millrace/test/process"
+	"github.com/millrace-mq/millrace/test/support/need"
+	"github.com/millrace-mq/millrace/test/support/process"
 )
 
 func TestMain(m *testing.M) { process.Main(m) }

@@ -14,7 +14,7 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/millrace-mq/millrace/test/process"
+	"github.com/millrace-mq/millrace/test/support/process"
 )
 
 // kubernetesAPI is a fake API server that only stores objects.

@@ -11,8 +11,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/test/target"
-	"github.com/millrace-mq/millrace/test/wire"
+	"github.com/millrace-mq/millrace/test/support/target"
+	"github.com/millrace-mq/millrace/test/support/wire"
 )
 
 // child is the environment variable that makes the test binary run a node with a low file

@@ -3,7 +3,7 @@ package hostile
 import (
 	"testing"
 
-	"github.com/millrace-mq/millrace/test/wire"
+	"github.com/millrace-mq/millrace/test/support/wire"
 )
 
 // sample holds a valid value for each property.

@@ -8,8 +8,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/millrace-mq/millrace/test/tier"
-	"github.com/millrace-mq/millrace/test/wire"
+	"github.com/millrace-mq/millrace/test/support/tier"
+	"github.com/millrace-mq/millrace/test/support/wire"
 )
 
 // joinWS connects an MQTT client over WebSocket.

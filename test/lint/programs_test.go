@@ -24,15 +24,15 @@ func stringArgument(call *ast.CallExpr, i int) string {
 	return ""
 }
 
-// Tests find programs, files of packages and privileges through test/need. Otherwise a missing
-// dependency could fail on a contributor's machine, or be skipped unnoticed in CI.
+// Tests find programs, files of packages and privileges through test/support/need. Otherwise a
+// missing dependency could fail on a contributor's machine, or be skipped unnoticed in CI.
 func TestDependenciesAreFoundThroughNeed(t *testing.T) {
 	provided := regexp.MustCompile(`[^\w.-]+`).Split(read(t, "scripts/deps"), -1)
 	systemPath := regexp.MustCompile(`^/(usr|s?bin|lib)/`)
 	declared := map[[2]string]bool{} // by package and program
 	started := map[[2]string]string{}
 	for _, s := range sources(t) {
-		if !s.test && !strings.HasPrefix(s.pkg, "test/") || s.pkg == "test/need" {
+		if !s.test && !strings.HasPrefix(s.pkg, "test/") || s.pkg == "test/support/need" {
 			continue
 		}
 		ast.Inspect(s.file, func(n ast.Node) bool {

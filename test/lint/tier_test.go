@@ -8,11 +8,11 @@ import (
 	"testing"
 )
 
-// Tests select their tier and seed their random input through test/tier. Otherwise the gate could
-// give different results for the same commit.
+// Tests select their tier and seed their random input through test/support/tier. Otherwise the gate
+// could give different results for the same commit.
 func TestTiersAndSeedsComeFromOnePackage(t *testing.T) {
 	for _, s := range sources(t) {
-		if !s.test && !strings.HasPrefix(s.pkg, "test/") || s.pkg == "test/tier" {
+		if !s.test && !strings.HasPrefix(s.pkg, "test/") || s.pkg == "test/support/tier" {
 			continue
 		}
 		_, imports := s.imports()

@@ -10,7 +10,7 @@ import (
 // connect to any broker on the default port, and the test would then miss its messages.
 func TestURLsOfNodesHaveAnAddress(t *testing.T) {
 	for _, s := range sources(t) {
-		if !strings.HasPrefix(s.pkg, "test/") || s.pkg == "test/process" {
+		if !strings.HasPrefix(s.pkg, "test/") || s.pkg == "test/support/process" {
 			continue
 		}
 		ast.Inspect(s.file, func(n ast.Node) bool {

@@ -11,8 +11,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/test/need"
-	"github.com/millrace-mq/millrace/test/tier"
+	"github.com/millrace-mq/millrace/test/support/need"
+	"github.com/millrace-mq/millrace/test/support/tier"
 )
 
 var idle = flag.Duration("idle", 0, "how long dashboard pages stay idle behind nginx; 0 uses a few seconds and shortened nginx timeouts")

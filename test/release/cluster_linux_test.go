@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/test/need"
+	"github.com/millrace-mq/millrace/test/support/need"
 )
 
 // machines is a script that boots three copies of this system on in-memory disks, with a network of

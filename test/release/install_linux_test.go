@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/test/need"
+	"github.com/millrace-mq/millrace/test/support/need"
 )
 
 // inside runs a script in a root directory with its own process and network namespaces, in which

@@ -15,7 +15,7 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/millrace-mq/millrace/test/tier"
+	"github.com/millrace-mq/millrace/test/support/tier"
 )
 
 const tree = "../.."

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/millrace-mq/millrace/test/need"
+	"github.com/millrace-mq/millrace/test/support/need"
 )
 
 // before builds the binary of an earlier commit into a directory.

@@ -13,7 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/cli/chaos"
 	"github.com/millrace-mq/millrace/internal/cluster/mesh"
 	"github.com/millrace-mq/millrace/internal/transport/client"
-	"github.com/millrace-mq/millrace/test/process"
+	"github.com/millrace-mq/millrace/test/support/process"
 )
 
 func TestMain(m *testing.M) { process.Main(m) }

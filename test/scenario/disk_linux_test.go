@@ -10,8 +10,9 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/millrace-mq/millrace/test/need"
 	"golang.org/x/sys/unix"
+
+	"github.com/millrace-mq/millrace/test/support/need"
 )
 
 // disk is a small file system that can be filled, or frozen in the middle of an operation. It is

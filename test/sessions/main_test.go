@@ -3,7 +3,7 @@ package sessions
 import (
 	"testing"
 
-	"github.com/millrace-mq/millrace/test/process"
+	"github.com/millrace-mq/millrace/test/support/process"
 )
 
 func TestMain(m *testing.M) { process.Main(m) }

@@ -11,7 +11,7 @@ import (
 	// The tests run the binary. Without this import, go test would reuse their cached results after
 	// a change to the broker.
 	_ "github.com/millrace-mq/millrace"
-	"github.com/millrace-mq/millrace/test/device"
+	"github.com/millrace-mq/millrace/test/support/device"
 )
 
 // After a restart, an offline session still has its queued messages and its subscriptions, and

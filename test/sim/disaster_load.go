@@ -12,7 +12,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
-	"github.com/millrace-mq/millrace/test/process"
+	"github.com/millrace-mq/millrace/test/support/process"
 )
 
 // disasterLedger records what a cluster has promised. A message's name is its topic.

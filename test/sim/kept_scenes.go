@@ -13,8 +13,8 @@ import (
 	"github.com/millrace-mq/millrace/internal/access/users"
 	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
-	"github.com/millrace-mq/millrace/test/process"
 	"github.com/millrace-mq/millrace/test/sim/model"
+	"github.com/millrace-mq/millrace/test/support/process"
 )
 
 // keepScene is what happens to the messages of a Keeping while they wait.

@@ -11,7 +11,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/millrace-mq/millrace/test/wire"
+	"github.com/millrace-mq/millrace/test/support/wire"
 )
 
 // Liveness describes a run in which one node has a fault that never ends. Devices on the other

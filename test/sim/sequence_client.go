@@ -15,7 +15,7 @@ import (
 
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/test/sim/model"
-	"github.com/millrace-mq/millrace/test/wire"
+	"github.com/millrace-mq/millrace/test/support/wire"
 )
 
 // scriptedClient takes the steps of one client, and reports all packets to the model. Its fields

@@ -16,7 +16,7 @@ import (
 	"github.com/xdg-go/scram"
 
 	"github.com/millrace-mq/millrace/test/sim/model"
-	"github.com/millrace-mq/millrace/test/wire"
+	"github.com/millrace-mq/millrace/test/support/wire"
 )
 
 const (

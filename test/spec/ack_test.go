@@ -3,7 +3,7 @@ package spec
 import (
 	"strings"
 
-	"github.com/millrace-mq/millrace/test/wire"
+	"github.com/millrace-mq/millrace/test/support/wire"
 )
 
 // Sections 3.4 to 3.7: PUBACK, PUBREC, PUBREL, PUBCOMP.

@@ -3,7 +3,7 @@ package spec
 import (
 	"fmt"
 
-	"github.com/millrace-mq/millrace/test/wire"
+	"github.com/millrace-mq/millrace/test/support/wire"
 )
 
 // Topic aliases of 5.0: sections 3.1.2.11.5, 3.2.2.3.8 and 3.3.2.3.4.

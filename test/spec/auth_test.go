@@ -1,8 +1,8 @@
 package spec
 
 import (
-	"github.com/millrace-mq/millrace/test/target"
-	"github.com/millrace-mq/millrace/test/wire"
+	"github.com/millrace-mq/millrace/test/support/target"
+	"github.com/millrace-mq/millrace/test/support/wire"
 )
 
 // Sections 3.15 and 4.12 of 5.0: enhanced authentication. The nodes under test

@@ -3,7 +3,7 @@ package spec
 import (
 	"strings"
 
-	"github.com/millrace-mq/millrace/test/wire"
+	"github.com/millrace-mq/millrace/test/support/wire"
 )
 
 // Section 3.14: DISCONNECT.

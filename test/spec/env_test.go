@@ -6,8 +6,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/test/target"
-	"github.com/millrace-mq/millrace/test/wire"
+	"github.com/millrace-mq/millrace/test/support/target"
+	"github.com/millrace-mq/millrace/test/support/wire"
 )
 
 // env is one run of one test: its protocol version, transport, node and unique names.

@@ -1,8 +1,8 @@
 package spec
 
 import (
-	"github.com/millrace-mq/millrace/test/target"
-	"github.com/millrace-mq/millrace/test/wire"
+	"github.com/millrace-mq/millrace/test/support/target"
+	"github.com/millrace-mq/millrace/test/support/wire"
 )
 
 // Sections 4.8 of 3.1.1 and 4.13 of 5.0: errors.

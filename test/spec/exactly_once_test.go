@@ -7,8 +7,8 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/millrace-mq/millrace/test/target"
-	"github.com/millrace-mq/millrace/test/wire"
+	"github.com/millrace-mq/millrace/test/support/target"
+	"github.com/millrace-mq/millrace/test/support/wire"
 )
 
 // Publisher and subscriber connections break at random points in their handshakes. The clients

@@ -1,7 +1,7 @@
 package spec
 
 import (
-	"github.com/millrace-mq/millrace/test/wire"
+	"github.com/millrace-mq/millrace/test/support/wire"
 )
 
 // Sections 3.3.4 and 4.9 of 5.0: flow control.

@@ -3,7 +3,7 @@ package spec
 import (
 	"fmt"
 
-	"github.com/millrace-mq/millrace/test/wire"
+	"github.com/millrace-mq/millrace/test/support/wire"
 )
 
 // Section 2: fixed header and packet identifiers.

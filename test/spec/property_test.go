@@ -3,7 +3,7 @@ package spec
 import (
 	"strings"
 
-	"github.com/millrace-mq/millrace/test/wire"
+	"github.com/millrace-mq/millrace/test/support/wire"
 )
 
 // Section 3.3.2.3 of 5.0: the properties of PUBLISH, except for topic aliases.

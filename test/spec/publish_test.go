@@ -3,7 +3,7 @@ package spec
 import (
 	"strings"
 
-	"github.com/millrace-mq/millrace/test/wire"
+	"github.com/millrace-mq/millrace/test/support/wire"
 )
 
 // Section 3.3: PUBLISH, except for retained messages, properties and aliases.

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/millrace-mq/millrace/test/wire"
+	"github.com/millrace-mq/millrace/test/support/wire"
 )
 
 // Sections 4.3 to 4.6: delivery at QoS 0, 1 and 2, resending, order.

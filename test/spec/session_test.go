@@ -1,7 +1,7 @@
 package spec
 
 import (
-	"github.com/millrace-mq/millrace/test/wire"
+	"github.com/millrace-mq/millrace/test/support/wire"
 )
 
 // Sessions: sections 3.1.2.4, 3.1.2.11.2, 3.1.4 and 4.1.

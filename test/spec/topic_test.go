@@ -3,8 +3,8 @@ package spec
 import (
 	"strings"
 
-	"github.com/millrace-mq/millrace/test/target"
-	"github.com/millrace-mq/millrace/test/wire"
+	"github.com/millrace-mq/millrace/test/support/target"
+	"github.com/millrace-mq/millrace/test/support/wire"
 )
 
 // Section 4.7: topic names and filters.

@@ -4,7 +4,7 @@ import (
 	"net"
 	"strings"
 
-	"github.com/millrace-mq/millrace/test/wire"
+	"github.com/millrace-mq/millrace/test/support/wire"
 )
 
 // Sections 4.2, 6 and 7: network transports, WebSocket and conformance.

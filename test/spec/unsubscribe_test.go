@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/millrace-mq/millrace/test/wire"
+	"github.com/millrace-mq/millrace/test/support/wire"
 )
 
 // Sections 3.10 to 3.12: UNSUBSCRIBE, UNSUBACK, PINGREQ.

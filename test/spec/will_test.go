@@ -3,8 +3,8 @@ package spec
 import (
 	"time"
 
-	"github.com/millrace-mq/millrace/test/target"
-	"github.com/millrace-mq/millrace/test/wire"
+	"github.com/millrace-mq/millrace/test/support/target"
+	"github.com/millrace-mq/millrace/test/support/wire"
 )
 
 // Sections 3.1.2.5 to 3.1.2.7 and 3.1.3.2: wills.

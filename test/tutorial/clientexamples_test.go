@@ -10,9 +10,9 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/millrace-mq/millrace/test/need"
-	"github.com/millrace-mq/millrace/test/process"
-	"github.com/millrace-mq/millrace/test/tier"
+	"github.com/millrace-mq/millrace/test/support/need"
+	"github.com/millrace-mq/millrace/test/support/process"
+	"github.com/millrace-mq/millrace/test/support/tier"
 )
 
 // For each language in docs/get-started/client-examples.md, the subscriber receives the publisher's

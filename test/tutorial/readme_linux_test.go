@@ -12,9 +12,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/test/need"
-	"github.com/millrace-mq/millrace/test/process"
 	"github.com/millrace-mq/millrace/test/scenario"
+	"github.com/millrace-mq/millrace/test/support/need"
+	"github.com/millrace-mq/millrace/test/support/process"
 )
 
 // reader follows README.md and docs/get-started/quickstart.md as a user would: on an isolated

@@ -12,10 +12,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/test/database"
-	"github.com/millrace-mq/millrace/test/need"
-	"github.com/millrace-mq/millrace/test/process"
-	"github.com/millrace-mq/millrace/test/wire"
+	"github.com/millrace-mq/millrace/test/support/database"
+	"github.com/millrace-mq/millrace/test/support/need"
+	"github.com/millrace-mq/millrace/test/support/process"
+	"github.com/millrace-mq/millrace/test/support/wire"
 )
 
 func TestMain(m *testing.M) { process.Main(m) }

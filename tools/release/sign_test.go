@@ -14,7 +14,7 @@ import (
 
 	"github.com/ProtonMail/go-crypto/openpgp/armor"
 
-	"github.com/millrace-mq/millrace/test/need"
+	"github.com/millrace-mq/millrace/test/support/need"
 )
 
 // The signed APT index is deterministic and passes gpgv, and a modified index fails.

@@ -5,7 +5,7 @@ package bench
 import (
 	"testing"
 
-	"github.com/millrace-mq/millrace/test/wire"
+	"github.com/millrace-mq/millrace/test/support/wire"
 )
 
 // BenchmarkEngine measures the load generator's cost per delivery against tools/bench/floor, which

@@ -14,8 +14,8 @@ import (
 
 	"github.com/millrace-mq/millrace/mqtt"
 
-	"github.com/millrace-mq/millrace/test/tier"
-	"github.com/millrace-mq/millrace/test/wire"
+	"github.com/millrace-mq/millrace/test/support/tier"
+	"github.com/millrace-mq/millrace/test/support/wire"
 )
 
 // proxy simulates a faulty broker. It sits between the load generator and a real broker and tampers

@@ -13,8 +13,8 @@ import (
 	"github.com/gobwas/ws"
 	"github.com/gobwas/ws/wsutil"
 
-	"github.com/millrace-mq/millrace/test/testcert"
-	"github.com/millrace-mq/millrace/test/tier"
+	"github.com/millrace-mq/millrace/test/support/testcert"
+	"github.com/millrace-mq/millrace/test/support/tier"
 )
 
 // certificate returns a self-signed certificate for 127.0.0.1 and the path of a CA file that trusts

@@ -9,8 +9,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/test/need"
 	"golang.org/x/sys/unix"
+
+	"github.com/millrace-mq/millrace/test/support/need"
 )
 
 // onlyRoot skips the test unless it runs as root, which is required to switch users.

@@ -7,13 +7,13 @@ import (
 	"strconv"
 	"testing"
 
-	"github.com/millrace-mq/millrace/test/faultydisk"
+	"github.com/millrace-mq/millrace/test/support/faultydisk"
 
 	"go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/millrace-mq/millrace/internal/store/wal"
-	"github.com/millrace-mq/millrace/test/tier"
+	"github.com/millrace-mq/millrace/test/support/tier"
 )
 
 // storm runs a cluster under random faults and records the outcomes of its proposals.

@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"testing"
 
-	"github.com/millrace-mq/millrace/test/faultydisk"
+	"github.com/millrace-mq/millrace/test/support/faultydisk"
 
 	"go.etcd.io/raft/v3/raftpb"
 

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/millrace-mq/millrace/test/testcert"
+	"github.com/millrace-mq/millrace/test/support/testcert"
 )
 
 func TestOptionsKeepTheirMeaningOrAreRefused(t *testing.T) {

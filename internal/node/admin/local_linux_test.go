@@ -15,8 +15,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/test/need"
 	"golang.org/x/sys/unix"
+
+	"github.com/millrace-mq/millrace/test/support/need"
 )
 
 // Without a token, only the node's operating system user and root can use the API.

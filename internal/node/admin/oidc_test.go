@@ -24,7 +24,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/node/adminauth"
 	"github.com/millrace-mq/millrace/internal/transport/listener"
-	"github.com/millrace-mq/millrace/test/testcert"
+	"github.com/millrace-mq/millrace/test/support/testcert"
 )
 
 // provider is a fake OpenID Connect provider that treats every browser as logged in as ann.

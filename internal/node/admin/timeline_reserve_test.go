@@ -12,7 +12,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/internal/store/datadir"
-	"github.com/millrace-mq/millrace/test/faultydisk"
+	"github.com/millrace-mq/millrace/test/support/faultydisk"
 )
 
 // On a disk without free bytes, a stop is recorded as a stop and a crash as a crash. The newest

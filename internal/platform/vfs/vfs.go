@@ -3,7 +3,7 @@
 // 0700.
 //
 // All durable data in Millrace is written through FS and File, so tests can substitute a disk that
-// fails like a real one. See package test/faultydisk.
+// fails like a real one. See package test/support/faultydisk.
 //
 // After a power loss, callers may rely only on the following:
 //

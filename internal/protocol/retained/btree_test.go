@@ -7,9 +7,10 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/millrace-mq/millrace/internal/protocol/message"
-	"github.com/millrace-mq/millrace/test/tier"
 	"pgregory.net/rapid"
+
+	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/test/support/tier"
 )
 
 func TestCompareOrdersByLevel(t *testing.T) {

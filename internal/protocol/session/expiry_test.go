@@ -4,7 +4,7 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/millrace-mq/millrace/test/tier"
+	"github.com/millrace-mq/millrace/test/support/tier"
 )
 
 // queueExpiring queues a message that expires after the given milliseconds, or never for 0.

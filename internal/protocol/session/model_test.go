@@ -10,7 +10,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/mqtt"
-	"github.com/millrace-mq/millrace/test/tier"
+	"github.com/millrace-mq/millrace/test/support/tier"
 )
 
 // The model is a naive session implementation based on linear search. Every operation is applied to

@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"github.com/millrace-mq/millrace/mqtt"
-	"github.com/millrace-mq/millrace/test/tier"
+	"github.com/millrace-mq/millrace/test/support/tier"
 )
 
 // mixed returns a filter with "+" at each level whose bit is set in plus.

@@ -7,7 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/millrace-mq/millrace/test/faultydisk"
+	"github.com/millrace-mq/millrace/test/support/faultydisk"
 )
 
 func TestBallast(t *testing.T) {

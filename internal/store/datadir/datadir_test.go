@@ -10,7 +10,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/platform/vfs/memdisk"
 	"github.com/millrace-mq/millrace/internal/store/feature"
-	"github.com/millrace-mq/millrace/test/faultydisk"
+	"github.com/millrace-mq/millrace/test/support/faultydisk"
 
 	"github.com/millrace-mq/millrace/internal/platform/vfs"
 )

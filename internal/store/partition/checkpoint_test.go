@@ -3,7 +3,7 @@ package partition
 import (
 	"testing"
 
-	"github.com/millrace-mq/millrace/test/tier"
+	"github.com/millrace-mq/millrace/test/support/tier"
 )
 
 func (r *rig) listAcknowledged(m *Machine) (offsets []uint64) {

@@ -9,7 +9,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/platform/vfs/memdisk"
 	"github.com/millrace-mq/millrace/internal/platform/wake"
-	"github.com/millrace-mq/millrace/test/tier"
+	"github.com/millrace-mq/millrace/test/support/tier"
 )
 
 // materialize copies a backup image into a new directory and opens it as a log.

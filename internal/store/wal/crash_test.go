@@ -12,8 +12,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/millrace-mq/millrace/test/faultydisk"
-	"github.com/millrace-mq/millrace/test/tier"
+	"github.com/millrace-mq/millrace/test/support/faultydisk"
+	"github.com/millrace-mq/millrace/test/support/tier"
 )
 
 // model is a simple reference implementation of the contents that a log must have.

@@ -5,7 +5,7 @@ import (
 	"path"
 	"testing"
 
-	"github.com/millrace-mq/millrace/test/faultydisk"
+	"github.com/millrace-mq/millrace/test/support/faultydisk"
 )
 
 const (

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/platform/vfs/memdisk"
-	"github.com/millrace-mq/millrace/test/faultydisk"
+	"github.com/millrace-mq/millrace/test/support/faultydisk"
 
 	"github.com/millrace-mq/millrace/internal/platform/vfs"
 )

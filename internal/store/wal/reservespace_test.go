@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/platform/vfs/memdisk"
-	"github.com/millrace-mq/millrace/test/faultydisk"
+	"github.com/millrace-mq/millrace/test/support/faultydisk"
 )
 
 // When the disk suddenly fills up, Admit rejects ordinary entries and accepts essential entries

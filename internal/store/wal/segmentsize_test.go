@@ -4,7 +4,7 @@ import (
 	"testing"
 
 	"github.com/millrace-mq/millrace/internal/platform/vfs/memdisk"
-	"github.com/millrace-mq/millrace/test/faultydisk"
+	"github.com/millrace-mq/millrace/test/support/faultydisk"
 )
 
 // A new log uses little disk space. The segment size grows when a segment fills up, and is

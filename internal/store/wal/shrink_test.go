@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/platform/vfs/memdisk"
-	"github.com/millrace-mq/millrace/test/faultydisk"
-	"github.com/millrace-mq/millrace/test/tier"
+	"github.com/millrace-mq/millrace/test/support/faultydisk"
+	"github.com/millrace-mq/millrace/test/support/tier"
 )
 
 const burstEntry = 100 << 10

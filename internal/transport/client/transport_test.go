@@ -10,8 +10,9 @@ import (
 	"testing"
 
 	"github.com/gobwas/ws"
+
 	"github.com/millrace-mq/millrace/mqtt"
-	"github.com/millrace-mq/millrace/test/testcert"
+	"github.com/millrace-mq/millrace/test/support/testcert"
 )
 
 // certificate returns a self-signed certificate for localhost and a pool that trusts it.

@@ -11,7 +11,7 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/millrace-mq/millrace/test/testcert"
+	"github.com/millrace-mq/millrace/test/support/testcert"
 )
 
 // certificate is self-signed, for localhost.

@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
-	"github.com/millrace-mq/millrace/test/tier"
+	"github.com/millrace-mq/millrace/test/support/tier"
 )
 
 // server is a poller with one listener. The test supplies the connection handlers.

@@ -1,6 +1,7 @@
 // Package memdisk provides the in-memory file system of a node that runs without a data directory.
 //
-// Package test/faultydisk runs one conformance suite against this file system and the real one.
+// Package test/support/faultydisk runs one conformance suite against this file system and the real
+// one.
 package memdisk
 
 import (

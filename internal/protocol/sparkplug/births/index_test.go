@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"github.com/millrace-mq/millrace/internal/platform/wire"
-	"github.com/millrace-mq/millrace/test/tier"
+	"github.com/millrace-mq/millrace/test/support/tier"
 )
 
 func TestParseTopic(t *testing.T) {

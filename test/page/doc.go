@@ -1,2 +1,0 @@
-// Package page tests the dashboard end to end, in a headless Chromium against a real node.
-package page
