@@ -27,12 +27,16 @@ func (b *Broker) leave(w *Worker, c *Client, reason LeaveReason) (left disconnec
 	if ends {
 		w.deliverBroadcasts(c)
 	}
+	endsWithMove := reason == SessionMoved && c.sess.ExpiryInterval() == 0
+	if endsWithMove && c.activeConn != nil {
+		b.recordConnection(-1, b.clock.Now(), history.Disconnected, c)
+	}
 	if reason != SessionOffline {
 		for s := range c.sess.All() {
 			b.removeRoute(s)
 			if ends {
 				w.recordSubscription(history.Unsubscribed, s)
-			} else if c.sess.ExpiryInterval() == 0 { // such a session does not survive a move
+			} else if endsWithMove {
 				b.recordSubscription(-1, b.clock.Now(), history.Unsubscribed, s)
 			}
 		}

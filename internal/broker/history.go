@@ -172,7 +172,12 @@ func (w *Worker) recordArrival(c *Client) {
 
 // recordConnection records a disconnect or reconnect of a client that has subscriptions.
 func (w *Worker) recordConnection(kind history.ClientEventKind, c *Client) {
-	if r := w.b.history.recorder; r != nil && c.sess.Subscriptions() > 0 {
-		r.RecordEvent(w.index, w.turn.Now(), c.id(), &history.ClientEvent{Kind: kind})
+	w.b.recordConnection(w.index, w.turn.Now(), kind, c)
+}
+
+// recordConnection is Worker.recordConnection for any goroutine, like Broker.recordSubscription.
+func (b *Broker) recordConnection(loop int, now int64, kind history.ClientEventKind, c *Client) {
+	if r := b.history.recorder; r != nil && c.sess.Subscriptions() > 0 {
+		r.RecordEvent(loop, now, c.id(), &history.ClientEvent{Kind: kind})
 	}
 }

@@ -204,6 +204,7 @@ const (
 	firstOverloadSeed        = 140_000_000
 	firstDisasterSeed        = 150_000_000
 	firstSequenceSeed        = 200_000_000
+	firstExplainSeed         = 272_000_000
 	firstFileSeed            = 300_000_000
 	firstSpreadSeed          = 1_000_000_000
 )

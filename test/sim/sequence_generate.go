@@ -142,7 +142,7 @@ func nameInShard(prefix string, shard int) string {
 
 // chooseSettings enables features that must not change what clients receive.
 func (g *generator) chooseSettings() {
-	g.History = g.oneIn(8)
+	g.History = g.oneIn(8) || firstExplainSeed <= g.Seed && g.Seed < firstFileSeed
 	g.SegmentSize = pick[int64](g.r, 0, 512<<10) // a message must fit in a quarter
 	if g.oneIn(4) {
 		g.Settings = append(g.Settings, "presence.enabled=true")

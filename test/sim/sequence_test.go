@@ -757,7 +757,14 @@ func TestSessionSurvivesAnUncommittedDeletionWhole(t *testing.T) {
 			s.add(Step{Kind: deleteSession, Client: client, Node: node})
 		}
 		s.wait(5*time.Millisecond).publish(0, "t/a", 1).wait(5 * time.Millisecond)
-		s.fault(Fault{Kind: crash, From: node, For: 2 * time.Second}).wait(untilIdle)
+		s.fault(Fault{Kind: kill, From: node, For: 2 * time.Second}).wait(untilIdle)
 		s.check(t, 3)
 	}
+}
+
+// A session without an expiry interval ends when its shard moves. Explain still knows that its
+// client was subscribed and connected until then.
+func TestExplainKnowsASessionThatEndedWithAMove(t *testing.T) {
+	t.Parallel()
+	checkCase(t, simbuild.Case{Seed: 272000101})
 }
