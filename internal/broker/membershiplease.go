@@ -87,7 +87,7 @@ func (c *Connection) checkMembership(w *Worker) error {
 }
 
 // checkContested delays a retained PUBLISH while this node cannot tell whether it is newer than the
-// topic's retained message; see Peers.IsContested. It then pauses reading and returns
+// topic's retained message; see RetainedVersions.IsContested. It then pauses reading and returns
 // errLeaseExpired. A connection that is about to end is never delayed.
 func (c *Connection) checkContested(w *Worker, p *mqtt.Publish) error {
 	client := c.client

@@ -28,7 +28,7 @@ type groupBalancer struct {
 	groups    []*SharedGroup
 	isRunning bool
 
-	announcing sync.Mutex // orders the calls of Peers.SetGroupBusy
+	announcing sync.Mutex // orders the calls of FilterExchange.SetGroupBusy
 }
 
 // watchGroup has the balancer review g until all its members have room. It takes only a leaf lock.

@@ -105,9 +105,9 @@ func (rm *RetainedMessages) setRetained(m *message.Message) (version uint64, err
 }
 
 // Save writes the retained message of a topic to disk after the write was deferred for lack
-// of space (see Peers.DeferRetained). The currentVersion callback must return the topic's current
-// version. The done callback receives the result, and may run on any goroutine. The result is nil
-// on success, and also if the message has been replaced or cleared in the meantime.
+// of space (see RetainedVersions.DeferRetained). The currentVersion callback must return the
+// topic's current version. The done callback receives the result, and may run on any goroutine. The
+// result is nil on success, and also if the message has been replaced or cleared in the meantime.
 func (rm *RetainedMessages) Save(topic []byte, currentVersion func() uint64, done func(error)) {
 	a := newPendingAck(rm.b, nil)
 	a.done = done

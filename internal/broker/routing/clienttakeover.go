@@ -100,7 +100,7 @@ func (n *PeerNodes) isLiving(o *peerNode) bool {
 	return living != nil && slices.Contains(*living, o.number)
 }
 
-// AnnounceUnprobed implements broker.Peers.
+// AnnounceUnprobed implements broker.ConnectionReports.
 func (n *PeerNodes) AnnounceUnprobed(clientID, user string) {
 	clock := n.connects.next(n.self)
 	n.b.RecordUnprobedConnect(clientID, user, clock)
@@ -114,7 +114,7 @@ func (n *PeerNodes) AnnounceUnprobed(clientID, user string) {
 	}
 }
 
-// AwaitsAnnouncements implements broker.Peers.
+// AwaitsAnnouncements implements broker.ConnectionReports.
 func (n *PeerNodes) AwaitsAnnouncements() bool {
 	return slices.ContainsFunc(*n.all.Load(), func(o *peerNode) bool {
 		deadline := o.greetingDeadline.Load()

@@ -33,7 +33,7 @@ type localFilters struct {
 	counts map[string]int
 	// online maps the node's shared subscription filters to their numbers of connected members.
 	online map[string]int
-	busy   map[string]bool // see broker.Peers.SetGroupBusy
+	busy   map[string]bool // see broker.FilterExchange.SetGroupBusy
 	// partial is set until AddStoredFilters. counts then holds only differences, which may be
 	// negative, and digest is invalid.
 	partial   bool
@@ -46,7 +46,7 @@ type localFilters struct {
 // set.
 func filterHash(filter string) uint64 { return hashOf([]byte(filter)) }
 
-// Subscribed implements broker.Peers.
+// Subscribed implements broker.FilterExchange.
 func (n *PeerNodes) Subscribed(owner int, filter string, by int) {
 	o := &n.own[owner]
 	o.mu.Lock()
@@ -80,7 +80,7 @@ func (n *PeerNodes) Subscribed(owner int, filter string, by int) {
 	n.sendFilterChange(owner, filter, now > 0)
 }
 
-// CountOnlineMember implements broker.Peers.
+// CountOnlineMember implements broker.FilterExchange.
 func (n *PeerNodes) CountOnlineMember(filter string, by int) {
 	o := &n.own[nodeItself]
 	o.mu.Lock()
@@ -94,7 +94,7 @@ func (n *PeerNodes) CountOnlineMember(filter string, by int) {
 	}
 }
 
-// SetGroupBusy implements broker.Peers.
+// SetGroupBusy implements broker.FilterExchange.
 func (n *PeerNodes) SetGroupBusy(filter string, isBusy bool) {
 	o := &n.own[nodeItself]
 	o.mu.Lock()
@@ -161,7 +161,7 @@ func (f *localFilters) weightOf(filter string) int {
 	return 1 + 2*f.online[filter]
 }
 
-// AddStoredFilters implements broker.Peers.
+// AddStoredFilters implements broker.FilterExchange.
 func (n *PeerNodes) AddStoredFilters(shard int, counts map[string]int) {
 	o := &n.own[shard]
 	o.mu.Lock()
@@ -184,7 +184,7 @@ func (n *PeerNodes) AddStoredFilters(shard int, counts map[string]int) {
 	}
 }
 
-// KnowsFilters implements broker.Peers.
+// KnowsFilters implements broker.FilterExchange.
 func (n *PeerNodes) KnowsFilters(shard int) bool { return n.knownShards.Load()>>shard&1 != 0 }
 
 // appendFilter appends one filter entry to b. The entry holds the filter's weight and length, both

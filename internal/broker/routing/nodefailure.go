@@ -199,7 +199,7 @@ func (n *PeerNodes) ConfirmAlive() {
 	}
 }
 
-// IsConfirmedAlive implements broker.Peers.
+// IsConfirmedAlive implements broker.PeerHealth.
 func (n *PeerNodes) IsConfirmedAlive() bool {
 	at := n.confirmedAliveAt.Load()
 	return at != 0 && time.Since(n.connects.began)-time.Duration(at) < confirmedAliveTime
@@ -232,7 +232,7 @@ func (n *PeerNodes) HasLinkedMajority() bool {
 	return len(n.tombstones.others()) > 0 && !n.IsInMinority() && n.IsConfirmedAlive()
 }
 
-// IsInMinority implements broker.Peers.
+// IsInMinority implements broker.PeerHealth.
 func (n *PeerNodes) IsInMinority() bool {
 	linked := 0
 	for _, o := range *n.all.Load() {

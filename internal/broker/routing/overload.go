@@ -30,7 +30,7 @@ func (l *linkLag) recordResponse(reported uint64) {
 	l.reported.Store(int64(reported))
 }
 
-// Lag implements broker.Peers.
+// Lag implements broker.PeerHealth.
 func (n *PeerNodes) Lag() (lag time.Duration) {
 	for _, o := range *n.all.Load() {
 		if !o.responds() {
@@ -43,14 +43,14 @@ func (n *PeerNodes) Lag() (lag time.Duration) {
 	return lag
 }
 
-// ReportSessionsBehind implements broker.Peers.
+// ReportSessionsBehind implements broker.PeerHealth.
 func (n *PeerNodes) ReportSessionsBehind() {
 	for _, o := range *n.all.Load() {
 		o.out.sendFrame(frameBehind, nil)
 	}
 }
 
-// RequestReattach implements broker.Peers.
+// RequestReattach implements broker.ShardRoutes.
 func (n *PeerNodes) RequestReattach(shard int, token uint64) {
 	if uint8(token) == uint8(n.self) {
 		n.b.Shards.HastenReattach(shard, token)
@@ -62,7 +62,7 @@ func (n *PeerNodes) RequestReattach(shard int, token uint64) {
 	}
 }
 
-// ReportParked implements broker.Peers.
+// ReportParked implements broker.ShardRoutes.
 func (n *PeerNodes) ReportParked() {
 	n.reportingParked.Lock()
 	defer n.reportingParked.Unlock()
@@ -73,7 +73,7 @@ func (n *PeerNodes) ReportParked() {
 	}
 }
 
-// MayBeParked implements broker.Peers.
+// MayBeParked implements broker.ShardRoutes.
 func (n *PeerNodes) MayBeParked(shard int, token uint64) bool {
 	matches := func(node, parked uint64) bool {
 		return parked>>shard&1 != 0 && (token == 0 || uint8(token) == uint8(node))
@@ -91,7 +91,7 @@ func (n *peerNode) isRecentlyLost() bool {
 	return time.Since(since) < returnTime
 }
 
-// HasOwner implements broker.Peers.
+// HasOwner implements broker.ShardRoutes.
 func (n *PeerNodes) HasOwner(shard int) bool {
 	return !n.shards[shard].ownerless() && !n.IsInMinority()
 }

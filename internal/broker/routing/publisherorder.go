@@ -24,12 +24,12 @@ func (n *PeerNodes) isAlive(o *peerNode) bool {
 	return !o.out.declaredDead.Load() && (living == nil || slices.Contains(*living, o.number))
 }
 
-// BuffersForLivePeer implements broker.Peers.
+// BuffersForLivePeer implements broker.MessagesInTransit.
 func (n *PeerNodes) BuffersForLivePeer() bool {
 	return slices.ContainsFunc(*n.all.Load(), n.buffersFor)
 }
 
-// BuffersFor implements broker.Peers.
+// BuffersFor implements broker.MessagesInTransit.
 func (n *PeerNodes) BuffersFor(node uint64) bool {
 	o := n.findPeer(node)
 	return o != nil && n.buffersFor(o)
@@ -39,7 +39,7 @@ func (n *PeerNodes) buffersFor(o *peerNode) bool {
 	return (o.out.buffering.Load() || o.out.resendReceipt.Load() != 0) && n.isAlive(o) && n.isMember(o)
 }
 
-// BuffersMessagesOf implements broker.Peers.
+// BuffersMessagesOf implements broker.MessagesInTransit.
 func (n *PeerNodes) BuffersMessagesOf(sender uint64) bool {
 	return slices.ContainsFunc(*n.all.Load(), func(o *peerNode) bool {
 		if !o.out.buffering.Load() || !n.isAlive(o) || !n.isMember(o) {
@@ -52,8 +52,8 @@ func (n *PeerNodes) BuffersMessagesOf(sender uint64) bool {
 	})
 }
 
-// HandOver implements broker.Peers. Messages from an outbox are not handed over, because the
-// outbox's owner routes them again.
+// HandOver implements broker.MessagesInTransit. Messages from an outbox are not handed over,
+// because the outbox's owner routes them again.
 func (n *PeerNodes) HandOver(owners map[uint64]uint64) {
 	type frame struct {
 		to   *peerNode
@@ -154,7 +154,7 @@ func (ps *peerStream) repeatFence() {
 	ps.sendFence()
 }
 
-// AwaitReceipts implements broker.Peers.
+// AwaitReceipts implements broker.MessagesInTransit.
 func (n *PeerNodes) AwaitReceipts(ctx context.Context) {
 	var all []*peerNode
 	for _, o := range *n.all.Load() {

@@ -50,7 +50,7 @@ func hashOf(topic []byte) uint64 {
 	return hash(h.Sum64())
 }
 
-// Retain implements broker.Peers.
+// Retain implements broker.RetainedVersions.
 func (n *PeerNodes) Retain(m *message.Message, connection uint64, version *uint64, set func() error) error {
 	h := hashOf(m.Topic)
 	k := n.retained.bucket(h)
@@ -80,7 +80,7 @@ func (n *PeerNodes) Retain(m *message.Message, connection uint64, version *uint6
 	return nil
 }
 
-// Rank implements broker.Peers.
+// Rank implements broker.RetainedVersions.
 func (n *PeerNodes) Rank(m *message.Message, connection uint64) uint64 {
 	if n.IsOnlyNode() {
 		return 0
@@ -116,7 +116,7 @@ func (r *retainedVersions) forgetRanks(below uint64) {
 	}
 }
 
-// Restored implements broker.Peers.
+// Restored implements broker.RetainedVersions.
 func (n *PeerNodes) Restored(m *message.Message, version uint64) bool {
 	h := hashOf(m.Topic)
 	k := n.retained.bucket(h)
@@ -134,7 +134,7 @@ func (n *PeerNodes) Restored(m *message.Message, version uint64) bool {
 	return true
 }
 
-// RetainedVersion implements broker.Peers.
+// RetainedVersion implements broker.RetainedVersions.
 func (n *PeerNodes) RetainedVersion(topic []byte) uint64 {
 	k := n.retained.bucket(hashOf(topic))
 	k.mu.Lock()
@@ -142,7 +142,7 @@ func (n *PeerNodes) RetainedVersion(topic []byte) uint64 {
 	return k.versions[string(topic)]
 }
 
-// Expired implements broker.Peers.
+// Expired implements broker.RetainedVersions.
 func (n *PeerNodes) Expired(topic []byte) (version uint64) {
 	h := hashOf(topic)
 	k := n.retained.bucket(h)

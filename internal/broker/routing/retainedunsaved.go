@@ -41,7 +41,7 @@ func (n *PeerNodes) mostDisksHaveSpace() bool {
 	return 2*low < len(peers)+1
 }
 
-// DeferRetained implements broker.Peers.
+// DeferRetained implements broker.RetainedVersions.
 func (n *PeerNodes) DeferRetained(version uint64) bool {
 	if !n.diskLow() || !n.mostDisksHaveSpace() {
 		return false

@@ -350,8 +350,8 @@ const (
 	// that the response covers, encoded as a uvarint. One entry per filter follows: the shard (u8),
 	// the filter's length (uvarint) and the filter.
 	frameCopies         = 31
-	frameConnectionLost = 32 // token uvarint; see broker.Peers.ReportLostConnection
-	frameReattach       = 33 // shard u8 | token uvarint; see broker.Peers.RequestReattach
+	frameConnectionLost = 32 // token uvarint; see broker.ConnectionReports.ReportLostConnection
+	frameReattach       = 33 // shard u8 | token uvarint; see broker.ShardRoutes.RequestReattach
 	frameOwner          = 34 // the sender serves a shard; see localFilters.appendHeader
 	frameAskOwner       = 35 // requests a frameOwner: shard u8
 	frameDiffering      = 36 // bucket u8 each; see retainedsync.go

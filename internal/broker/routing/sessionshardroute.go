@@ -117,7 +117,7 @@ func (s *sessionShardRoute) acceptSource(from *peerNode, term uint64) bool {
 	return true
 }
 
-// Opening implements broker.Peers.
+// Opening implements broker.ShardRoutes.
 func (n *PeerNodes) Opening(shards []int) {
 	n.fenceDeadPeers()
 	for _, i := range shards {
@@ -131,7 +131,7 @@ func (n *PeerNodes) Opening(shards []int) {
 	}
 }
 
-// Opened implements broker.Peers.
+// Opened implements broker.ShardRoutes.
 func (n *PeerNodes) Opened(ctx context.Context, number int, term uint64) {
 	n.own[number].mu.Lock()
 	n.own[number].term = term
@@ -216,7 +216,7 @@ func (n *PeerNodes) announceLocked(s *sessionShardRoute) {
 	}
 }
 
-// Leaving implements broker.Peers.
+// Leaving implements broker.ShardRoutes.
 func (n *PeerNodes) Leaving(shard int) {
 	s := &n.shards[shard]
 	s.mu.Lock()
@@ -226,7 +226,7 @@ func (n *PeerNodes) Leaving(shard int) {
 	}
 }
 
-// Closing implements broker.Peers.
+// Closing implements broker.ShardRoutes.
 func (n *PeerNodes) Closing(shards uint64) {
 	n.fenceDeadPeers()
 	for left := shards; left != 0; left &= left - 1 {
@@ -250,7 +250,7 @@ func (n *PeerNodes) Closing(shards uint64) {
 	}
 }
 
-// Closed implements broker.Peers.
+// Closed implements broker.ShardRoutes.
 func (n *PeerNodes) Closed(shards uint64) {
 	for _, from := range *n.all.Load() {
 		// Closing has already set these bits, but set them again. The peer may have sent a
@@ -266,7 +266,7 @@ func (n *PeerNodes) Closed(shards uint64) {
 	}
 }
 
-// Requeue implements broker.Peers.
+// Requeue implements broker.ShardRoutes.
 func (n *PeerNodes) Requeue(shard int, r broker.RequeuedMessage) {
 	n.shards[shard].requeue(outgoingMessage{
 		m: r.Message.Keep(), origin: r.Origin, to: r.Waiter, from: r.Sequence, ticket: r.Ticket, lastAttempt: r.Sequence == nil,
@@ -294,7 +294,7 @@ func (s *sessionShardRoute) currentOwner() (owner *peerNode, here bool) {
 	return s.owner, s.phase == selfServing
 }
 
-// LastServed implements broker.Peers.
+// LastServed implements broker.ShardRoutes.
 func (n *PeerNodes) LastServed(shard int) uint64 {
 	s := &n.shards[shard]
 	s.mu.Lock()

@@ -50,7 +50,7 @@ type tombstoneSync struct {
 // are reachable. It must be called before any link opens.
 func (n *PeerNodes) SetPeerLister(others func() []uint64) { n.tombstones.others = others }
 
-// IsOnlyNode implements broker.Peers.
+// IsOnlyNode implements broker.PeerHealth.
 func (n *PeerNodes) IsOnlyNode() bool {
 	return n.tombstones.others != nil && len(n.tombstones.others()) == 0
 }
@@ -77,8 +77,8 @@ func (n *PeerNodes) beginRound(upTo uint64) *tombstoneDigests {
 	return a.mine
 }
 
-// ForgetUnsharedTombstones implements broker.Peers. The links to the peers normally start the
-// rounds of tombstone deletion, but the only node of a cluster has no links.
+// ForgetUnsharedTombstones implements broker.RetainedVersions. The links to the peers normally
+// start the rounds of tombstone deletion, but the only node of a cluster has no links.
 func (n *PeerNodes) ForgetUnsharedTombstones() {
 	if n.IsOnlyNode() {
 		n.beginRound(n.connects.round())

@@ -151,7 +151,7 @@ func (c *reassignedShareCounter) Done(uint64, error) (again bool) {
 	return false
 }
 
-// IsReassigning implements broker.Peers.
+// IsReassigning implements broker.MessagesInTransit.
 func (n *PeerNodes) IsReassigning() bool { return n.leftovers.Load() > 0 }
 
 // assignToMember makes one attempt to deliver m to a group member. It returns true if m was handed

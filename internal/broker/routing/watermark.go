@@ -138,7 +138,7 @@ func (n *PeerNodes) KnowsTakeovers() bool {
 	return n.lastKnown(now, recentWatermark) == now
 }
 
-// IsContested implements broker.Peers.
+// IsContested implements broker.RetainedVersions.
 func (n *PeerNodes) IsContested(topic []byte, sender, connection uint64) bool {
 	return n.followsUnknownTakeover(sender, connection, n.RetainedVersion(topic)) && !n.IsInMinority()
 }
@@ -199,7 +199,8 @@ func (n *PeerNodes) assignVersion(sender, connection, current uint64) uint64 {
 	return version
 }
 
-// RankDisconnect implements broker.Peers. The will ranks like a last PUBLISH of its connection.
+// RankDisconnect implements broker.ConnectionReports. The will ranks like a last PUBLISH of its
+// connection.
 func (n *PeerNodes) RankDisconnect(will *message.Message, connection uint64) uint64 {
 	if now := n.connects.next(n.self); n.lastOwned(will.Sender, now) == now {
 		return 0

@@ -344,7 +344,8 @@ func (w *inheritedWills) publish(clientID string) bool {
 	return w.n.b.Wills.Publish(broker.GuardedWill{Message: &m, ClientID: clientID, Connection: e.number, Disconnect: disconnect, Inherited: true})
 }
 
-// Disconnected implements broker.Peers. It tells all peers to delete the connection's will message.
+// Disconnected implements broker.ConnectionReports. It tells all peers to delete the connection's
+// will message.
 func (n *PeerNodes) Disconnected(clientID string, number uint64) {
 	b := appendClient(nil, clientID, number)
 	for _, o := range *n.all.Load() {
@@ -360,7 +361,7 @@ func (w *remoteWills) findLastAlive(o *peerNode, now uint64) uint64 {
 	return cmp.Or(w.ofNode(o).lostAt, now) - broker.DetectionMargin
 }
 
-// LastHadSocket implements broker.Peers.
+// LastHadSocket implements broker.ConnectionReports.
 func (n *PeerNodes) LastHadSocket(node uint8, age time.Duration) uint64 {
 	if node == uint8(n.self) {
 		if age < time.Since(n.connects.began) {
@@ -384,7 +385,7 @@ func (n *PeerNodes) LastHadSocket(node uint8, age time.Duration) uint64 {
 	return 0
 }
 
-// ReportDisconnect implements broker.Peers.
+// ReportDisconnect implements broker.ConnectionReports.
 func (n *PeerNodes) ReportDisconnect(clientID string, number, version uint64) {
 	b := binary.AppendUvarint(appendClient(nil, clientID, number), version)
 	for _, o := range *n.all.Load() {
@@ -408,7 +409,7 @@ func (n *PeerNodes) handleDisconnectFrame(r *frameReader) {
 	}
 }
 
-// ReportLostConnection implements broker.Peers.
+// ReportLostConnection implements broker.ConnectionReports.
 func (n *PeerNodes) ReportLostConnection(token uint64) {
 	n.handleLostConnection(token)
 	for _, o := range *n.all.Load() {
@@ -427,7 +428,7 @@ func (w *remoteWills) addLostToken(token uint64) {
 	w.lostTokens.Add(token)
 }
 
-// WasConnectionLost implements broker.Peers.
+// WasConnectionLost implements broker.ConnectionReports.
 func (n *PeerNodes) WasConnectionLost(token uint64) bool {
 	n.wills.mu.Lock()
 	defer n.wills.mu.Unlock()
