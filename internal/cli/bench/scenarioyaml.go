@@ -90,8 +90,8 @@ func addFieldPositions(file string, document *yaml.Node, err error) error {
 	var errs []error
 	for _, one := range err.(interface{ Unwrap() []error }).Unwrap() {
 		line := document.Line
-		var f *fieldError
-		if m := document.Content[0]; errors.As(one, &f) {
+		if f, ok := errors.AsType[*fieldError](one); ok {
+			m := document.Content[0]
 			for i := 0; i+1 < len(m.Content); i += 2 {
 				if m.Content[i].Value == f.field {
 					line = m.Content[i].Line

@@ -411,7 +411,7 @@ func (l *Load) send(c *reconnectingClient, lane int) (partition int, ok bool) {
 
 // handlePublishError records a rejected publish. For any other error it closes the connection.
 func (l *Load) handlePublishError(r *Ledger, c *reconnectingClient, conn *client.Client, err error) {
-	if failed := new(client.PublishError); errors.As(err, &failed) {
+	if failed, ok := errors.AsType[*client.PublishError](err); ok {
 		r.recordRejection(failed.Error())
 	} else {
 		c.discard(conn)

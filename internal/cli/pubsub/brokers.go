@@ -72,13 +72,13 @@ func (b *Brokers) waitToReconnect(ctx context.Context, why error) error {
 // isPermanentError reports whether reconnecting after err is pointless. This includes a session
 // takeover, where reconnecting would only disconnect the other client in turn.
 func isPermanentError(err error) bool {
-	if refused := new(client.SubscribeError); errors.As(err, &refused) {
+	if _, ok := errors.AsType[*client.SubscribeError](err); ok {
 		return true
 	}
-	if gone := new(client.DisconnectError); errors.As(err, &gone) {
+	if gone, ok := errors.AsType[*client.DisconnectError](err); ok {
 		return gone.Disconnect.Code == mqtt.SessionTakenOver
 	}
-	if refused := new(client.ConnectRefusedError); errors.As(err, &refused) {
+	if refused, ok := errors.AsType[*client.ConnectRefusedError](err); ok {
 		switch refused.Connack.Code {
 		case mqtt.BadUserNameOrPassword, mqtt.NotAuthorized, mqtt.Banned, mqtt.ClientIdentifierNotValid, mqtt.UnsupportedProtocolVersion:
 			return true

@@ -208,7 +208,7 @@ func (nc *NodeComponents) verifyPassword(ctx context.Context, from net.Addr, use
 	secret := nc.Users.PasswordFingerprint(user)
 	who := &broker.ClientIdentity{Listener: "admin", Remote: from, Version: mqtt.V5, ClientID: "admin", User: user}
 	err = nc.Users.Login(ctx, who, password)
-	if refused := new(mqtt.Error); errors.As(err, &refused) || err == nil && (!who.IsAuthenticated() || nc.Broker.Access.IsUserBanned(who.User)) {
+	if _, isRefused := errors.AsType[*mqtt.Error](err); isRefused || err == nil && (!who.IsAuthenticated() || nc.Broker.Access.IsUserBanned(who.User)) {
 		return nil, errBadCredentials
 	}
 	if err != nil {

@@ -108,8 +108,8 @@ func (c *dataChecker) checkLog(known wal.ExpectedEnd) error {
 	c.Log.Bytes = rep.Bytes
 	c.Log.Groups, c.Log.Interrupted = len(rep.Groups), rep.TornTail
 	for _, err := range rep.Problems {
-		var at *wal.CorruptError
-		if !errors.As(err, &at) || at.File == "" {
+		at, ok := errors.AsType[*wal.CorruptError](err)
+		if !ok || at.File == "" {
 			c.addProblem(datadir.Log, "%v", err)
 			continue
 		}
@@ -137,7 +137,7 @@ func (c *dataChecker) checkGroup(id uint64, s wal.Snapshot, after iter.Seq2[wal.
 		return fmt.Errorf("snapshot of Raft group %d: %w", id, err)
 	}
 	err := replog.CheckEntries(after, t.Apply)
-	if at := new(wal.CorruptError); err == nil || errors.As(err, &at) {
+	if _, isCorrupt := errors.AsType[*wal.CorruptError](err); err == nil || isCorrupt {
 		return err
 	}
 	return fmt.Errorf("log of Raft group %d: %w", id, err)
