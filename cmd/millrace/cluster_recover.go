@@ -39,7 +39,7 @@ Run this command on only one node, and copy its data directory first.`,
 			if err != nil {
 				return dataDirError(dir, err)
 			}
-			fmt.Fprintf(c.OutOrStdout(), "recovered %s as the first node of a new cluster; start this node first. Then start each other node with an empty data directory, and set its cluster.join to the recovered node's address\n", dir)
+			fmt.Fprintf(c.OutOrStdout(), "recovered %s as the first node of a new cluster; start this node first. Then start each other node, and any standby, with an empty data directory, and set its cluster.join to the recovered node's address\n", dir)
 			if incomplete {
 				fmt.Fprintln(c.OutOrStdout(), "a queue that lost all its partitions has no consumer groups; let every group subscribe before you publish to it again")
 			}
