@@ -94,6 +94,11 @@ To get started, run each of these commands in its own terminal:
 	root.PersistentPreRunE = checkEmptyFlags
 	root.CompletionOptions.HiddenDefaultCmd = true
 	root.SetFlagErrorFunc(describeFlagError)
+	help := root.HelpFunc()
+	root.SetHelpFunc(func(c *cobra.Command, args []string) {
+		c.Flags().VisitAll(showAsSwitch)
+		help(c, args)
+	})
 	root.AddCommand(accessCommand(), alarmCommand(), auditCommand(), timelineCommand(), clientCommand(), keyCommand(), statusCommand(), backupCommand(), benchCommand(), clusterCommand(), configCommand(), dataCommand(), demoCommand(), diskCommand(), explainCommand(), firstUserCommand(), historyCommand(), importCommand(), kubernetesCommand(), pubCommand(), queueCommand(), connectorCommand(), reloadCommand(),
 		requestCommand(), restoreCommand(), retainedCommand(), serveCommand(), subCommand(), tenantCommand(), groupCommand(), topCommand(), traceCommand(), userCommand(), verifyCommand(), versionCommand())
 	return root

@@ -97,6 +97,7 @@ func cliReference() string {
 func listFlags(c *cobra.Command) (all []*pflag.Flag) {
 	add := func(f *pflag.Flag) {
 		if !f.Hidden {
+			showAsSwitch(f)
 			all = append(all, f)
 		}
 	}

@@ -198,3 +198,11 @@ func (f *durationFlag) Set(text string) error {
 	*f = durationFlag(d)
 	return nil
 }
+
+// showAsSwitch makes the help list a flag that is off by default as --yes, instead of
+// --yes[=true|false]. Package pflag adds that suffix for a value with the method IsBoolFlag.
+func showAsSwitch(f *pflag.Flag) {
+	if f.Value.Type() == "bool" && f.DefValue == "false" {
+		f.Value = struct{ pflag.Value }{f.Value}
+	}
+}

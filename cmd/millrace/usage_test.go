@@ -148,6 +148,8 @@ func TestHelpTexts(t *testing.T) {
 		{"verify", "--messages number"},
 		{"verify", "--kills number"},
 		{"demo", "--seconds number"},
+		{"queue purge", "--yes  "},
+		{"pub", "--retain  "},
 		{"queue create", "work, log (built-in default: work)"},
 		{"queue create", "(built-in default: 30s)"},
 	} {
