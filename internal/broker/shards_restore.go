@@ -260,7 +260,7 @@ func (r *shardRestorer) Session(sid uint64, n *session.Snapshot) error {
 	}
 	for _, s := range stored {
 		if r.b.peers != nil && r.shard.Shared() && sessionstore.IsIndexed(s.Filter) {
-			r.b.peers.Subscribed(r.shard.Index(), s.Filter, -1) // see FilterExchange.AddStoredFilters
+			r.b.peers.Subscribed(r.shard.Index(), s.Filter, -1) // see AddStoredFilters
 		}
 	}
 	return nil

@@ -51,7 +51,7 @@ type peerStream struct {
 	// buffering.
 	direct    bool
 	slow      []*broker.Connection // publishers that are paused until the unsent data shrinks
-	congested bool                 // the unsent data exceeded maxUnsent, so QoS 0 messages are dropped
+	congested bool                 // maxUnsent was exceeded, so QoS 0 messages are dropped
 
 	lastGroups []broker.SharedGroupKey // immutable, and shared by the messages in sent
 

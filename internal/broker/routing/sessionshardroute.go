@@ -51,9 +51,9 @@ type sessionShardRoute struct {
 // owner. In the others they wait in the route.
 //
 //	ownerUnknown -> peerResuming  a peer announces itself (setOwner)
-//	peerResuming -> peerServing   the previous owner has drained, and the waiting messages are sent
+//	peerResuming -> peerServing   the previous owner has drained, and no message waits
 //	ownerUnknown -> selfOpening   this node has loaded the shard (Opened)
-//	selfOpening  -> selfServing   the previous owner has drained, and the waiting messages are delivered
+//	selfOpening  -> selfServing   the previous owner has drained, and no message waits
 //	any          -> ownerUnknown  the owner leaves, fails or is replaced (clearOwner)
 type routePhase uint8
 

@@ -52,7 +52,7 @@ type clientsRPCResponse struct {
 	Client        *adminapi.ClientDetail
 	Messages      *adminapi.Page[adminapi.SessionMessage] `json:",omitempty"`
 	InTenants     []string                                `json:",omitempty"`
-	Will          []byte                                  `json:",omitempty"` // valid if Found is set
+	Will          []byte                                  `json:",omitempty"` // if Found
 	Found         bool
 	Dropped       uint64 `json:",omitempty"` // number of messages that Purge or Cancel has deleted
 	// Uncommitted means that the node could not confirm that a session's change was committed.
