@@ -744,20 +744,15 @@ func TestSessionSurvivesAnUncommittedDeletionWhole(t *testing.T) {
 	if delegate(t) {
 		return
 	}
-	for node := range 3 {
+	for node := range 3 { // one of them owns the session
 		s := newScript()
-		for client := 1; client < len(s.Clients); client++ {
-			s.connect(client, node, longExpiry).subscribe(client, model.Subscription{Filter: "t/+", QoS: 1})
-		}
+		s.connect(1, node, longExpiry).subscribe(1, model.Subscription{Filter: "t/+", QoS: 1})
 		s.connectClean(0, node).wait(untilIdle)
-		for _, to := range []int{(node + 1) % 3, (node + 2) % 3} {
-			s.fault(Fault{Kind: slow, From: node, To: to, By: 50 * time.Millisecond, For: time.Second})
-		}
-		for client := 1; client < len(s.Clients); client++ {
-			s.add(Step{Kind: deleteSession, Client: client, Node: node})
-		}
-		s.wait(5*time.Millisecond).publish(0, "t/a", 1).wait(5 * time.Millisecond)
-		s.fault(Fault{Kind: kill, From: node, For: 2 * time.Second}).wait(untilIdle)
+		s.add(Step{Kind: dropsSocket, Client: 1}).wait(untilIdle)
+		s.fault(Fault{Kind: cutNode, From: node, For: 5 * time.Second}).wait(time.Millisecond)
+		s.add(Step{Kind: deleteSession, Client: 1, Node: node}).wait(5 * time.Millisecond)
+		s.add(Step{Kind: publishes, Publish: model.Publish{Topic: "t/a", Payload: "m1", QoS: 1}}).wait(untilIdle)
+		s.connect(1, node, longExpiry).wait(untilIdle)
 		s.check(t, 3)
 	}
 }
