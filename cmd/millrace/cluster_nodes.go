@@ -271,14 +271,32 @@ To move the replicas to a new node instead, use "millrace cluster replace".`,
 			return err
 		}
 		n, err := q.findNode(args[0])
-		if err == nil {
-			err = q.removeNode(n, "")
-		}
 		if err != nil {
+			return err
+		}
+		var before adminapi.Cluster
+		if err := q.call(q.ctx, http.MethodGet, clusterPath, nil, &before); err != nil {
+			return err
+		}
+		if text := describeLostTolerance(len(before.Nodes), before.ReplicationFactor); text != "" {
+			fmt.Fprintln(q.errs, "warning:", text)
+		}
+		if err := q.removeNode(n, ""); err != nil {
 			return err
 		}
 		return q.printResult(map[string]uint64{"removed": n.Number}, "removed node %s", n.Name)
 	})
+}
+
+// describeLostTolerance returns a warning if a cluster of the given size tolerates fewer node
+// failures after the removal of one node, and "" otherwise.
+func describeLostTolerance(nodes, replicationFactor int) string {
+	tolerance := func(nodes int) int { return (min(nodes, replicationFactor) - 1) / 2 }
+	left := tolerance(nodes - 1)
+	if left >= tolerance(nodes) {
+		return ""
+	}
+	return fmt.Sprintf("with %d nodes left, the number of node failures that the cluster tolerates falls to %d", nodes-1, left)
 }
 
 func clusterReplaceCommand() *cobra.Command {

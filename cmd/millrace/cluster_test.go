@@ -22,3 +22,14 @@ func TestClusterStatusStatesFaultTolerance(t *testing.T) {
 		}
 	}
 }
+
+func TestRemovalWarnsOfLostTolerance(t *testing.T) {
+	for _, c := range []struct {
+		nodes, replicationFactor int
+		want                     string
+	}{{2, 3, ""}, {3, 3, "falls to 0"}, {4, 3, ""}, {5, 3, ""}, {5, 5, "falls to 1"}, {3, 1, ""}} {
+		if got := describeLostTolerance(c.nodes, c.replicationFactor); !strings.HasSuffix(got, c.want) || c.want == "" && got != "" {
+			t.Errorf("%d nodes with %d replicas: got %q, want %q", c.nodes, c.replicationFactor, got, c.want)
+		}
+	}
+}
