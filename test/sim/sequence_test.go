@@ -763,3 +763,9 @@ func TestExplainKnowsASessionThatEndedWithAMove(t *testing.T) {
 	t.Parallel()
 	checkCase(t, simbuild.Case{Seed: 272000101})
 }
+
+// A node fails after it has sent a message, and the session's next owner drops that message.
+func TestExplainDoubtsADropAfterAFailover(t *testing.T) {
+	t.Parallel()
+	checkCase(t, simbuild.Case{Seed: 272000102})
+}

@@ -95,6 +95,7 @@ type clientEventSummary struct {
 	connection *adminapi.PastEvent // first disconnect or reconnect after the message
 	isRacing   bool                // the client connected or disconnected too close to the message
 	doubt      string              // see evidence
+	failure    string              // see evidence
 }
 
 func summarizeClientEvents(m *adminapi.PastMessage, client string, events []adminapi.PastEvent, v evidence) clientEventSummary {
@@ -102,7 +103,7 @@ func summarizeClientEvents(m *adminapi.PastMessage, client string, events []admi
 	if m.Payload != nil {
 		payload = []byte(*m.Payload)
 	}
-	r, sum := clientEventSummary{doubt: v.doubt}, message.ChecksumOf(payload)
+	r, sum := clientEventSummary{doubt: v.doubt, failure: v.failure}, message.ChecksumOf(payload)
 	for i := range events {
 		switch e := &events[i]; {
 		case e.Client != client && e.Client != "":
@@ -155,7 +156,12 @@ func (e *Explainer) recordedOutcome(ces *clientEventSummary, s *matchingSubscrip
 	default:
 		outcome = "dropped"
 	}
-	return outcome, fmt.Sprintf("recorded: %s, at %s", cmp.Or(dropDescriptions[ces.drop.Why], "dropped: "+dropCause(ces.drop.Why)), e.formatTime(ces.drop.Time))
+	detail = fmt.Sprintf("%s, at %s", cmp.Or(dropDescriptions[ces.drop.Why], "dropped: "+dropCause(ces.drop.Why)), e.formatTime(ces.drop.Time))
+	// A node can fail after it has sent a message, and before it has stored that.
+	if outcome == "dropped" && ces.failure != "" {
+		return unknown, detail + "; the client may have received it before, because " + ces.failure
+	}
+	return outcome, "recorded: " + detail
 }
 
 // dropCause describes the reason in a drop event. An unknown reason, which a newer node may send,

@@ -1,6 +1,7 @@
 package explain
 
 import (
+	"cmp"
 	"fmt"
 	"net/url"
 	"slices"
@@ -19,6 +20,8 @@ type evidence struct {
 	// the message and of an event within that time is not known.
 	margin time.Duration
 	doubt  string // why the absence of an event proves nothing, or ""
+	// failure describes a failure of a node that may have held the message, or is "".
+	failure string
 }
 
 const (
@@ -38,6 +41,9 @@ func (e *Explainer) weighEvidence() (v evidence, err error) {
 	for _, g := range gaps.Items {
 		if g.Cause == history.NotStored || g.Cause == history.NodeLost {
 			v.doubt = g.Detail
+			if g.Cause == history.NodeLost {
+				v.failure = g.Detail
+			}
 			e.addFinding("Subscriber events from %s to %s may be missing: %s.", e.formatTime(g.Since), e.formatTime(g.Until), g.Detail)
 		}
 	}
@@ -49,8 +55,9 @@ func (e *Explainer) weighEvidence() (v evidence, err error) {
 		v.margin = localMargin
 	}
 	for _, x := range timeline.Items {
-		if x.Severity != "" && v.doubt == "" && parseAPITime(x.Time).Sub(parseAPITime(e.Message.Time)).Abs() < failoverTime {
-			v.doubt = fmt.Sprintf("at %s, %s %s", e.formatTime(x.Time), x.Subject, x.Text)
+		if x.Severity != "" && parseAPITime(x.Time).Sub(parseAPITime(e.Message.Time)).Abs() < failoverTime {
+			v.failure = cmp.Or(v.failure, fmt.Sprintf("at %s, %s %s", e.formatTime(x.Time), x.Subject, x.Text))
+			v.doubt = cmp.Or(v.doubt, v.failure)
 		}
 	}
 	return v, nil
