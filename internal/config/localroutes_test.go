@@ -33,7 +33,7 @@ func TestLoadChecksLocalAndSparkplugRoutes(t *testing.T) {
 		"a: {url: 'postgres://db/iot', partitions: 2, partition_key: 'level:4', out: [" + metrics + "]}":  "",
 		"a: {url: 'postgres://db/iot', partitions: 2, out: [" + metrics + "]}":                            "set 'partition_key: level:4'",
 		"a: {url: 'postgres://db/iot', partitions: 2, out: [{from: '$tenants/#', to: m, each: metrics}]}": "set 'partition_key: level:6'",
-		"a: {url: 'postgres://db/iot', overflow: reject, out: [" + metrics + "]}":                         "use drop_oldest",
+		"a: {url: 'postgres://db/iot', overflow: reject, out: [" + metrics + "]}":                         "use auto or drop_oldest",
 		"a: {url: 'postgres://db/iot', out: [{from: $queue/q, to: m, each: metrics}]}":                    "must match topics under spBv1.0/",
 	} {
 		_, err := Load(Source{File: file(t, "connectors:\n  "+text+"\n")})

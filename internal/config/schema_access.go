@@ -118,7 +118,7 @@ type HTTPAuth struct {
 	// URL of the HTTP authentication service, which is called for each connecting client. The
 	// service responds with status 204 to accept the client, or with status 200 and a JSON object
 	// with the fields result (allow, deny or ignore), is_superuser, groups, tenant, client_attrs,
-	// acl and expire_at. Most other statuses below 500 are treated as ignore; see
+	// acl and expire_at. For the meaning of other statuses, see
 	// docs/security/external-auth.md. If the service is unavailable, the client is refused with a
 	// temporary error so that it retries. Unset: HTTP authentication is disabled.
 	URL URL `yaml:"url" reload:"yes"`

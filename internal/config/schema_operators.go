@@ -10,8 +10,9 @@ type Admin struct {
 	// require the admin role. This adds a small overhead even when no profile is being requested.
 	Pprof bool `yaml:"pprof"`
 
-	// Bearer token with the admin role. If it is set, every request except /livez and /readyz must
-	// be authenticated. Unset: no token is required, and /api/ grants the admin role to local
+	// Bearer token with the admin role. If it is set, every request must be authenticated, except
+	// the health checks, the login and the OpenAPI description.
+	// Unset: no token is required, and /api/ grants the admin role to local
 	// requests from root and from the operating system user that runs the node.
 	Token Secret `yaml:"token" reload:"yes"`
 

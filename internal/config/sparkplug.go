@@ -57,7 +57,7 @@ func (c *Connector) checkSparkplug(ps *errorCollector, key string) {
 			return
 		}
 		if c.Overflow == "reject" {
-			ps.add(key+".overflow", "Sparkplug B publishes at QoS 0, which cannot be rejected, so a full backlog would discard birth certificates; use drop_oldest")
+			ps.add(key+".overflow", "Sparkplug B publishes at QoS 0, which cannot be rejected, so a full backlog would discard birth certificates; use auto or drop_oldest")
 			return
 		}
 	}
