@@ -28,8 +28,8 @@ func (b *Broker) leave(w *Worker, c *Client, reason LeaveReason) (left disconnec
 		w.deliverBroadcasts(c)
 	}
 	endsWithMove := reason == SessionMoved && c.sess.ExpiryInterval() == 0
-	if endsWithMove && c.activeConn != nil {
-		b.recordConnection(-1, b.clock.Now(), history.Disconnected, c)
+	if reason == SessionMoved && c.activeConn != nil {
+		b.recordConnection(-1, b.clock.Now(), history.Disconnected, c, !endsWithMove)
 	}
 	if reason != SessionOffline {
 		for s := range c.sess.All() {

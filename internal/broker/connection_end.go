@@ -74,9 +74,7 @@ func (c *Connection) detachClient(w *Worker, interrupted bool) {
 	client.setOnline(w.b, false)
 	w.endSpans(client)
 	isMoving := interrupted && c.tracking != untracked && c.end == session.ShuttingDown
-	if !isMoving {
-		w.recordConnection(history.Disconnected, client)
-	}
+	w.recordConnection(history.Disconnected, client, isMoving)
 	end, guarded := c.closeSession(w, client, interrupted)
 	if g := client.Consumers(); g != nil {
 		g.Detach(c.end)

@@ -315,7 +315,7 @@ func (h *handshake) completeAttach(w *Worker, client *Client, owned *sessionstor
 	w.b.Shards.parkedMessages.release(w, client, h.reattach != nil)
 	client.setOnline(w.b, true)
 	w.b.messageExpiry.cancel(client)
-	w.recordConnection(history.Resumed, client)
+	w.recordConnection(history.Resumed, client, h.reattach != nil)
 	w.b.Events.reportConnection(w, c, client, ConnectionEvent{Connected: true, Resumed: resumed})
 	number := w.b.Events.eventNumber(w, client)
 	client.mu.Unlock()

@@ -170,14 +170,19 @@ func (w *Worker) recordArrival(c *Client) {
 	}
 }
 
-// recordConnection records a disconnect or reconnect of a client that has subscriptions.
-func (w *Worker) recordConnection(kind history.ClientEventKind, c *Client) {
-	w.b.recordConnection(w.index, w.turn.Now(), kind, c)
+// recordConnection records a disconnect or reconnect of a client that has subscriptions. isMove
+// says that the session moves between nodes, while the client's socket may stay open.
+func (w *Worker) recordConnection(kind history.ClientEventKind, c *Client, isMove bool) {
+	w.b.recordConnection(w.index, w.turn.Now(), kind, c, isMove)
 }
 
 // recordConnection is Worker.recordConnection for any goroutine, like Broker.recordSubscription.
-func (b *Broker) recordConnection(loop int, now int64, kind history.ClientEventKind, c *Client) {
+func (b *Broker) recordConnection(loop int, now int64, kind history.ClientEventKind, c *Client, isMove bool) {
 	if r := b.history.recorder; r != nil && c.sess.Subscriptions() > 0 {
-		r.RecordEvent(loop, now, c.id(), &history.ClientEvent{Kind: kind})
+		e := history.ClientEvent{Kind: kind}
+		if isMove {
+			e.Why = history.SessionMoved
+		}
+		r.RecordEvent(loop, now, c.id(), &e)
 	}
 }

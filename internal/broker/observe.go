@@ -146,7 +146,11 @@ func (o *dropObserver) ObserveDrop(e drop.Event) {
 		return
 	}
 	if r := b.history.recorder; r != nil && e.Message != nil {
-		r.RecordDrop(d.loop, d.now, e.To, originalTopic(e.Message.Topic), e.Message, e.Reason.String())
+		why := e.Reason
+		if e.WasSent && why != drop.Rejected { // the other reasons would say that it never arrived
+			why = drop.Unacknowledged
+		}
+		r.RecordDrop(d.loop, d.now, e.To, originalTopic(e.Message.Topic), e.Message, why.String())
 	}
 	b.refusals.RecordDrop(&d.Event, d.now, func() (string, string, net.Addr) { return d.topic(), d.explain(), d.remote() })
 	if !e.Reason.Routine() {

@@ -128,8 +128,10 @@ type sessionObserver Broker
 
 // Dropped reports that a session discarded a message it had accepted. The caller must hold the
 // client's mutex.
-func (o *sessionObserver) Dropped(s *session.Session, m *message.Message, reason drop.Reason) {
-	o.drops.Report(clientDrop(clientOf(s), m, reason))
+func (o *sessionObserver) Dropped(s *session.Session, m *message.Message, reason drop.Reason, wasSent bool) {
+	e := clientDrop(clientOf(s), m, reason)
+	e.WasSent = wasSent
+	o.drops.Report(e)
 }
 
 // Acknowledged publishes the delivery event of a watched message. The caller must hold the client's

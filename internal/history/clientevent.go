@@ -119,6 +119,10 @@ func (r *Recorder) RecordDrop(loop int, now int64, to drop.Destination, name []b
 // was not allowed to receive. An Unrecorded event with this reason covers only such events.
 const DeniedByACL = "acl"
 
+// SessionMoved is the ClientEvent.Why of a Disconnected or Resumed event that only detaches a
+// session from its connection, or reattaches it.
+const SessionMoved = "moved"
+
 // RecordDenial records that a client was not allowed to receive m.
 func (r *Recorder) RecordDenial(loop int, now int64, client string, m *message.Message) {
 	l := r.lane(loop)

@@ -769,3 +769,19 @@ func TestExplainDoubtsADropAfterAFailover(t *testing.T) {
 	t.Parallel()
 	checkCase(t, simbuild.Case{Seed: 272000102})
 }
+
+// A purge drops a message that is in flight. Its client has received it all the same.
+func TestExplainKnowsThatAPurgedMessageWasSent(t *testing.T) {
+	t.Parallel()
+	checkCase(t, simbuild.Case{Seed: 272000466})
+}
+
+// A session moves after a QoS 0 message. Explain does not take its client for offline until then.
+func TestExplainTellsAMoveFromAReconnect(t *testing.T) {
+	for _, seed := range []uint64{272000845, 272000915} {
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			t.Parallel()
+			checkCase(t, simbuild.Case{Seed: seed})
+		})
+	}
+}

@@ -42,7 +42,7 @@ type PastEvent struct {
 	QoS      int    `json:"qos,omitempty" doc:"QoS of the subscription."`
 	NoLocal  bool   `json:"no_local,omitempty"`
 	Checksum uint32 `json:"checksum,omitempty" doc:"CRC-32C of the dropped payload. It distinguishes messages with the same topic and timestamp."`
-	Why      string `json:"why,omitempty" doc:"Name of the drop reason, as shown in traces and logs."`
+	Why      string `json:"why,omitempty" doc:"Name of the drop reason, as shown in traces and logs. For a disconnect or a reconnect, 'moved' means that only the session has moved between nodes."`
 }
 
 // RetainedAt lists the retained messages at a point in time.

@@ -94,6 +94,7 @@ type clientEventSummary struct {
 	drop       *adminapi.PastEvent // event that records the drop of the message, if any
 	connection *adminapi.PastEvent // first disconnect or reconnect after the message
 	isRacing   bool                // the client connected or disconnected too close to the message
+	wasMoving  bool                // its session was waiting to be reattached to its connection
 	doubt      string              // see evidence
 	failure    string              // see evidence
 }
@@ -117,8 +118,11 @@ func summarizeClientEvents(m *adminapi.PastMessage, client string, events []admi
 			r.drop = cmp.Or(r.drop, e)
 		case e.Kind == "disconnected" || e.Kind == "resumed":
 			r.isRacing = r.isRacing || isWithin(v.margin, e, m)
-			if happenedAfter(e, m) {
-				r.connection = cmp.Or(r.connection, e)
+			if !happenedAfter(e, m) {
+				r.wasMoving = e.Kind == "disconnected" && e.Why == history.SessionMoved
+			} else if r.connection == nil {
+				r.connection = e
+				r.wasMoving = r.wasMoving || e.Kind == "resumed" && e.Why == history.SessionMoved
 			}
 		}
 	}
@@ -135,7 +139,7 @@ var dropDescriptions = map[string]string{
 	"denied":         "dropped from the queue because the client or the publisher was no longer authorized",
 	"refused":        "dropped because the message could not be stored; the publisher was notified",
 	"rejected":       "sent, but the client rejected it with an error reason code",
-	"unacknowledged": "sent, but the session ended before the client acknowledged it",
+	"unacknowledged": "sent, but the client had not acknowledged it when the session ended or dropped it",
 	"unsent":         "the session ended while the message was queued",
 }
 

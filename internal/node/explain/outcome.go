@@ -209,6 +209,8 @@ func (e *Explainer) inferOutcome(m *adminapi.PastMessage, s *matchingSubscriptio
 		return unknown, "the message is not in the client's session, and no drop was recorded, but " + r.doubt
 	case qos == 0 && r.isRacing:
 		return unknown, "the client connected or disconnected at almost the same time, and QoS 0 messages are not queued"
+	case qos == 0 && r.wasMoving:
+		return unknown, "the client's session was moving to another node, and QoS 0 messages are held only briefly"
 	case qos == 0 && r.wasOffline(c):
 		return "away", "inferred: the client was offline, and QoS 0 messages are not queued"
 	case qos == 0:

@@ -41,6 +41,8 @@ type Event struct {
 	// IsLoss makes the drop a Loss whatever its reason. IsUnacknowledged says that no publisher has
 	// been told that the messages are safe, so that the drop is no Loss.
 	IsLoss, IsUnacknowledged bool
+	// WasSent says that the message was in flight, so that its client may have received it.
+	WasSent bool
 	// Source is passed to the Observer unchanged. The broker sets it to the worker and the client
 	// that were involved in the drop. Other callers leave it zero.
 	Source BrokerContext

@@ -134,7 +134,7 @@ func (s *Session) journalMessage(e *outboundMessage, id uint16, token uint64) {
 // reportDrop reports a message that the client will not receive and removes it from the journal.
 func (s *Session) reportDrop(e *outboundMessage, id uint16, why drop.Reason) {
 	if o := s.limits.Observer; o != nil && e.m != nil {
-		o.Dropped(s, e.describe(), why)
+		o.Dropped(s, e.describe(), why, id != 0 && !s.out.slots[id-1].held)
 	}
 	s.journalDrop(e, id)
 }

@@ -123,7 +123,8 @@ type Limits struct {
 // message, the caller of that method must report the message.
 type Observer interface {
 	// Dropped is called from a method of s. It may read s, but must not modify it or retain m.
-	Dropped(s *Session, m *message.Message, reason drop.Reason)
+	// wasSent is true if m was in flight, so that the client may have it.
+	Dropped(s *Session, m *message.Message, reason drop.Reason, wasSent bool)
 	// Acknowledged is called like Dropped when the client confirms the receipt of a message that
 	// has a message.Watch. m may be a stub.
 	Acknowledged(s *Session, m *message.Message)
