@@ -65,7 +65,7 @@ func TestExplainReportsOutcomePerSubscriber(t *testing.T) {
 	explained("--payload firs", "shop published to orders/1 with QoS 1: first", "routed to 6 destinations", "good (orders/#): inferred: acknowledged,",
 		"mute (orders/#): observed: sent, but not yet acknowledged", "casual (orders/#): inferred: sent at QoS 0", "late (orders/#): recorded: the client subscribed later",
 		"has no acknowledgement; the subscription ended at", "sleeper (orders/#): inferred: the client was offline",
-		"quitter (orders/#): recorded: sent, but the session ended before")
+		"quitter (orders/#): recorded: sent, but the client had not acknowledged it")
 	explained("picky --payload second", "recorded: dropped because the message exceeds")
 	explained("quitter --payload third", "recorded: the session ended while the message was queued")
 	explained("mute --topic orders/+", ": third", "observed: queued behind 1")
