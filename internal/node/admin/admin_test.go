@@ -247,3 +247,10 @@ func TestMetricsTokenOpensOnlyMetrics(t *testing.T) {
 		t.Errorf("/metrics without a token: %d", code)
 	}
 }
+
+// Lists call PropertiesIn for each message, and most messages have no properties.
+func TestMissingPropertiesCostNoAllocation(t *testing.T) {
+	if n := testing.AllocsPerRun(1000, func() { PropertiesIn(nil) }); n != 0 {
+		t.Errorf("got %v allocations, want none", n)
+	}
+}

@@ -93,6 +93,9 @@ func (a *api) describeQueueMessage(number int, k *queues.StoredMessage) adminapi
 // PropertiesIn decodes the encoded properties of a PUBLISH packet. It returns nil if there are none
 // or they are malformed.
 func PropertiesIn(b []byte) *adminapi.Properties {
+	if len(b) == 0 {
+		return nil
+	}
 	p, err := decodeProperties(b)
 	if err != nil {
 		return nil

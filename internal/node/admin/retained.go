@@ -3,6 +3,7 @@ package admin
 import (
 	"bytes"
 	"context"
+	"slices"
 	"strings"
 
 	"github.com/millrace-mq/millrace/internal/node/adminapi"
@@ -104,6 +105,7 @@ func (a *api) listRetained(ctx context.Context, in *struct {
 	found, size := make([]retained.WalkResult, in.Limit+1), 0
 	for ctx.Err() == nil {
 		n, done := c.Find(maxScannedPerRequest, found)
+		page.Items = slices.Grow(page.Items, min(n, in.Limit-len(page.Items)))
 		for i := range n {
 			var m message.Message // its slices alias an immutable record
 			if !found[i].Lend(a.Clock.Now(), &m) || !mayRead(&m) {
