@@ -131,6 +131,7 @@ func (p *Partition) sampleFlow(now int64) {
 			f.groups, lag = map[uint64]FlowJudge{}, p.set.o.Runner.Lag()
 		}
 		g.IsBuffered = slices.ContainsFunc(p.mu.slots, func(s consumerSlot) bool { return s.isHandlerOf(g.Name) })
+		g.Leased = p.queue.layouts.Load().estimateSent(g.Leased)
 		flow, isKnown := previous[g.ID]
 		if !isKnown {
 			flow = NewFlowJudge(g)
@@ -141,6 +142,14 @@ func (p *Partition) sampleFlow(now int64) {
 	if isBehind {
 		p.announceBehind(now)
 	}
+}
+
+// estimateSent returns how many of a partition's leased messages have left their members' sessions.
+// Each partition of a layout leases a member's whole window, but they share that window. The rest
+// waits in the session, and counting it would make fast members look slow.
+func (s *layoutState) estimateSent(leased int) int {
+	partitions := s.list[s.open].Count
+	return (leased + partitions - 1) / partitions
 }
 
 // isHandlerOf reports whether the slot has a DeliveryHandler in the named group.

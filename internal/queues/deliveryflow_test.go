@@ -4,6 +4,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/store/partition"
 )
 
@@ -57,6 +58,25 @@ func TestSlowingThatDoesNotHelpEnds(t *testing.T) {
 		}
 		if slowed < c.minSlowed || slowed > c.maxSlowed {
 			t.Errorf("%s: the publishers are slowed in %d of %d samples", name, slowed, samples)
+		}
+	}
+}
+
+// Members that take 300 ms for a delivery are delayed by a lag of 30 ms, however many partitions
+// have leased messages to them.
+func TestSpreadBacklogSlowsPublishersToo(t *testing.T) {
+	const step, lag, window, perStep = FlowSampleMillis * time.Millisecond, 30 * time.Millisecond, 3600, 300
+	for partitions := 1; partitions <= 4; partitions++ {
+		layouts := &layoutState{list: []catalog.Layout{catalog.FirstLayout, {First: 1, Count: partitions}}, open: 1}
+		flow := partition.GroupFlow{Undelivered: toleratedBacklog, Leased: layouts.estimateSent(window)}
+		judge, isBehind := NewFlowJudge(flow), false
+		for range 40 {
+			flow.Leases += uint64(perStep / partitions)
+			flow.Undelivered += 20
+			isBehind = judge.Update(flow, step, lag)
+		}
+		if !isBehind {
+			t.Errorf("with %d partitions, a growing backlog does not slow the publishers", partitions)
 		}
 	}
 }
