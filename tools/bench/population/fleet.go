@@ -53,8 +53,9 @@ type fleet struct {
 	nextPing   int           // number of a device
 
 	commands, reports, pings schedule
-	unacked                  map[commandID]uint64 // sequence numbers
-	undelivered              map[uint64]time.Time // time of the PUBACK, by sequence number
+	unacked                  map[publishID]published
+	undelivered              map[uint64]time.Time // time of a command's PUBACK, by sequence number
+	ackedReports             []ackedReport        // those that countOverdue has not seen arrive
 	sequence                 uint64
 	reportCount              uint64              // next sequence number of telemetry
 	firstCheckedReport       uint64              // earlier ones may precede the subscription
@@ -62,9 +63,20 @@ type fleet struct {
 	report                   [telemetrySize]byte // payload of telemetry
 }
 
-type commandID struct {
+type publishID struct {
 	device   int
 	packetID uint16
+}
+
+// published is a command or a message of telemetry.
+type published struct {
+	sequence uint64
+	isReport bool
+}
+
+type ackedReport struct {
+	sequence uint64
+	at       time.Time
 }
 
 // schedule spreads events evenly over the ticks.
@@ -88,7 +100,7 @@ func (b *benchmark) startFleet(ctx context.Context) error {
 	}
 	f := &fleet{
 		cluster: b.cluster, probe: b.newProbe("multiplexed"), ownLag: b.newProbe("load-generator"), loop: poller.Loops()[0],
-		devices: make([]muxDevice, b.o.multiplexed), retries: map[int][]int{}, unacked: map[commandID]uint64{}, undelivered: map[uint64]time.Time{},
+		devices: make([]muxDevice, b.o.multiplexed), retries: map[int][]int{}, unacked: map[publishID]published{}, undelivered: map[uint64]time.Time{},
 	}
 	b.fleet = f
 	f.pings.perSecond = float64(len(f.devices)) / b.o.keepAlive.Seconds()
@@ -213,8 +225,7 @@ func (f *fleet) sendCommand(t *netpoll.Turn, due time.Time) {
 	var payload [16]byte
 	binary.BigEndian.PutUint64(payload[8:], f.sequence)
 	from.publish(t, commandTopic(muxIDPrefix), to.number, payload[:], due)
-	from.awaitsCommandAcks++
-	f.unacked[commandID{from.number, from.packetID}] = f.sequence
+	f.unacked[publishID{from.number, from.packetID}] = published{sequence: f.sequence}
 	f.undelivered[f.sequence] = time.Time{}
 }
 
@@ -223,37 +234,48 @@ func (f *fleet) sendTelemetry(t *netpoll.Turn, due time.Time) {
 	if d := f.pick(); d != nil {
 		copy(f.report[telemetryHeader:], readings.Of(0, uint32(f.reportCount)))
 		binary.BigEndian.PutUint64(f.report[8:], f.reportCount)
-		f.reportCount++
 		d.publish(t, telemetryTopic(muxIDPrefix), d.number, f.report[:], due)
+		f.unacked[publishID{d.number, d.packetID}] = published{sequence: f.reportCount, isReport: true}
+		f.reportCount++
 	}
 }
 
-// recordAck starts the clock for the delivery of a command. It returns false for another message.
-func (f *fleet) recordAck(id commandID) bool {
-	sequence, isCommand := f.unacked[id]
+// recordAck starts the clock for the delivery of a message.
+func (f *fleet) recordAck(id publishID) {
+	m, isKnown := f.unacked[id]
 	delete(f.unacked, id)
-	if _, ok := f.undelivered[sequence]; ok {
-		f.undelivered[sequence] = time.Now()
+	switch {
+	case !isKnown:
+	case m.isReport:
+		f.ackedReports = append(f.ackedReports, ackedReport{m.sequence, time.Now()})
+	default:
+		if _, ok := f.undelivered[m.sequence]; ok {
+			f.undelivered[m.sequence] = time.Now()
+		}
 	}
-	return isCommand
 }
 
-// countOverdue returns the number of commands that were acknowledged over two seconds ago, and have
-// not arrived. It adds the telemetry of that age, whether it was acknowledged or not.
-func (f *fleet) countOverdue() (count int) {
-	var dueReports uint64
+// countOverdue returns the number of messages that were acknowledged over two seconds ago and have
+// not arrived, and the number that the nodes have not acknowledged yet.
+func (f *fleet) countOverdue() (overdue, unacked int) {
 	f.call(func(*netpoll.Turn) {
-		dueReports = f.reportCount - min(f.reportCount, uint64(2*f.reports.perSecond))
+		due := time.Now().Add(-2 * time.Second)
 		for _, acked := range f.undelivered {
-			if !acked.IsZero() && time.Since(acked) > 2*time.Second {
-				count++
+			if !acked.IsZero() && acked.Before(due) {
+				overdue++
 			}
 		}
+		f.ackedReports = slices.DeleteFunc(f.ackedReports, func(r ackedReport) bool {
+			return r.sequence < f.firstCheckedReport || f.telemetry.hasArrived(r.sequence)
+		})
+		for _, r := range f.ackedReports {
+			if r.at.Before(due) {
+				overdue++
+			}
+		}
+		unacked = len(f.unacked)
 	})
-	if f.telemetry != nil {
-		count += f.telemetry.countMissing(f.firstCheckedReport, dueReports)
-	}
-	return count
+	return overdue, unacked
 }
 
 // pick returns a random online device of a healthy node, or nil if there are hardly any.

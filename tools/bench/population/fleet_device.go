@@ -22,15 +22,14 @@ const (
 
 // muxDevice is the netpoll.Handler of a multiplexed device.
 type muxDevice struct {
-	socket            *muxSocket
-	conn              *netpoll.Conn // nil while offline
-	number            int
-	packetID          uint16
-	awaitsCommandAcks uint16 // saves a lookup for each report
-	failures          uint8
-	online            bool // connected and subscribed
-	hasSession        bool
-	wasClosed         bool // it has lost a connection, so its will may have been published
+	socket     *muxSocket
+	conn       *netpoll.Conn // nil while offline
+	number     int
+	packetID   uint16
+	failures   uint8
+	online     bool // connected and subscribed
+	hasSession bool
+	wasClosed  bool // it has lost a connection, so its will may have been published
 }
 
 func muxID(number int) string { return muxIDPrefix + strconv.Itoa(number) }
@@ -106,9 +105,7 @@ func (d *muxDevice) handle(t *netpoll.Turn, h mqtt.Header, body []byte) error {
 		f.online.Add(1)
 		f.connecting--
 	case mqtt.PUBACK:
-		if d.awaitsCommandAcks > 0 && f.recordAck(commandID{d.number, binary.BigEndian.Uint16(body)}) {
-			d.awaitsCommandAcks--
-		}
+		f.recordAck(publishID{d.number, binary.BigEndian.Uint16(body)})
 	case mqtt.PUBLISH:
 		var p mqtt.Publish
 		if err := p.Decode(version, h.Flags, body); err != nil {

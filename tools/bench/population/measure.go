@@ -29,6 +29,7 @@ type result struct {
 	Longest     float64       `json:"longest_wait_ms"`
 	Multiplexed int64         `json:"multiplexed_online,omitempty"`
 	Overdue     int           `json:"acknowledged_undelivered"` // see fleet.countOverdue
+	Unacked     int           `json:"unacknowledged"`
 	Probes      []probeResult `json:"probes,omitempty"`
 	Nodes       []nodeResult  `json:"nodes"`
 }
@@ -95,7 +96,7 @@ func (b *benchmark) measure(ctx context.Context, s step) (*result, error) {
 	}
 	if b.fleet != nil {
 		r.Multiplexed = b.fleet.online.Load()
-		r.Overdue = b.fleet.countOverdue()
+		r.Overdue, r.Unacked = b.fleet.countOverdue()
 	}
 	for i := range r.Nodes {
 		n := b.nodes[slices.IndexFunc(b.nodes, func(n *node) bool { return n.name == r.Nodes[i].Name })]
@@ -118,7 +119,7 @@ func (r *result) print(format string) error {
 		fmt.Fprintf(&b, "; longest wait %.1f ms", r.Longest)
 	}
 	if r.Multiplexed > 0 {
-		fmt.Fprintf(&b, "; %d multiplexed devices online; %d acknowledged messages undelivered", r.Multiplexed, r.Overdue)
+		fmt.Fprintf(&b, "; %d multiplexed devices online; %d acknowledged messages undelivered; %d unacknowledged", r.Multiplexed, r.Overdue, r.Unacked)
 	}
 	if r.Note != "" {
 		b.WriteString("; " + r.Note)

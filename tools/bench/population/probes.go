@@ -125,16 +125,10 @@ func (p *probe) recordArrival(sequence uint64) {
 	p.arrived[sequence/64] |= 1 << (sequence % 64)
 }
 
-// countMissing returns how many sequence numbers in [first, end) have not arrived.
-func (p *probe) countMissing(first, end uint64) (count int) {
+func (p *probe) hasArrived(sequence uint64) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for s := first; s < end; s++ {
-		if s/64 >= uint64(len(p.arrived)) || p.arrived[s/64]&(1<<(s%64)) == 0 {
-			count++
-		}
-	}
-	return count
+	return sequence/64 < uint64(len(p.arrived)) && p.arrived[sequence/64]&(1<<(sequence%64)) != 0
 }
 
 // take returns the measurements since the previous call.
