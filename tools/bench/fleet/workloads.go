@@ -51,7 +51,8 @@ func readRSS(s *bench.StageResult) float64      { return float64(s.RSSPerConnect
 
 const (
 	// The production profile opens as many sockets as a process may, within the loopback's ports.
-	maxDescriptors, spareDescriptors = 28_000, 500
+	// The spare descriptors cover those that a node reserves for its files.
+	maxDescriptors, spareDescriptors = 28_000, 1000
 	telemetryRate, telemetryWorkers  = 10_000, 4
 )
 
