@@ -115,7 +115,8 @@ func measure(ctx context.Context, o *options, nodes int) (points []chart.Point, 
 			factor*capacity, r.acknowledged, r.delivered, 100*r.delivered/capacity, l.backlog(), r.rejected, r.closed, r.longestQuietWait.Round(time.Millisecond))
 		points = append(points, chart.Point{X: factor, Y: r.delivered / 1000})
 	}
-	fmt.Printf("recovery at half the capacity: %v\n", l.drain(ctx, capacity/2, capacity/10).Round(100*time.Millisecond))
+	backlog, all := l.drain(ctx, capacity/2, capacity/10)
+	fmt.Printf("at half the capacity, the backlog is gone after %v, and the devices' unanswered messages after %v\n", backlog.Round(drainInterval), all.Round(drainInterval))
 	l.drain(ctx, 0, 0)
 	fmt.Printf("acknowledged, but not delivered: %d\n\n", max(0, l.backlog()))
 	return points, context.Cause(ctx)
@@ -138,15 +139,21 @@ func findCapacity(ctx context.Context, l *load) (capacity float64) {
 	return capacity
 }
 
-// drain offers a rate until at most left messages are undelivered, and returns how long that took.
-// It gives up after a minute.
-func (l *load) drain(ctx context.Context, rate, left float64) time.Duration {
+const drainInterval = 100 * time.Millisecond
+
+// drain offers a rate until at most left messages are undelivered, including those that the devices
+// have sent into their windows. It returns how long that took, and from when on the acknowledged
+// ones alone stayed within that number. It gives up after a minute.
+func (l *load) drain(ctx context.Context, rate, left float64) (backlog, all time.Duration) {
 	l.rate.Store(int64(rate))
 	began := time.Now()
-	for clock.Sleep(ctx, 100*time.Millisecond) && time.Since(began) < time.Minute {
+	for clock.Sleep(ctx, drainInterval) && time.Since(began) < time.Minute {
+		if float64(l.backlog()) > left {
+			backlog = time.Since(began) + drainInterval
+		}
 		if unanswered := l.sent.Load() - l.acknowledged.Load() - l.rejected.Load(); float64(unanswered+l.backlog()) <= left {
 			break
 		}
 	}
-	return time.Since(began)
+	return backlog, time.Since(began)
 }
