@@ -19,7 +19,11 @@ func startWithLatency(t *testing.T, n int, latency time.Duration, own func() []s
 	proxies := addresses[2*n:]
 	c := &nodes{t: t, addrs: make([]string, n), admin: addresses[n : 2*n], join: strings.Join(proxies, ",")}
 	for i, a := range addresses[:n] {
-		startDelayProxy(t, proxies[i], a, delay)
+		l, err := net.Listen("tcp", proxies[i])
+		if err != nil {
+			t.Fatal(err)
+		}
+		serveWithDelay(t, l, a, delay)
 		c.list = append(c.list, process.New(t, "", append(own(),
 			"cluster.address="+a, "cluster.advertise="+proxies[i], "cluster.join="+c.join, fmt.Sprint("node.name=n", i+1), "admin.address="+c.admin[i])...))
 	}
@@ -29,12 +33,8 @@ func startWithLatency(t *testing.T, n int, latency time.Duration, own func() []s
 	return c
 }
 
-// startDelayProxy forwards connections to target until the test ends. delay is in nanoseconds.
-func startDelayProxy(t *testing.T, address, target string, delay *atomic.Int64) {
-	l, err := net.Listen("tcp", address)
-	if err != nil {
-		t.Fatal(err)
-	}
+// serveWithDelay forwards connections to target until the test ends. delay is in nanoseconds.
+func serveWithDelay(t testing.TB, l net.Listener, target string, delay *atomic.Int64) {
 	t.Cleanup(func() { _ = l.Close() })
 	go func() { // exits when the listener closes
 		for {

@@ -46,7 +46,7 @@ func (no *nodes) awaitOutput(t *testing.T, node int, command string, texts ...st
 }
 
 // eventually repeats check until it returns nil.
-func eventually(t *testing.T, check func(context.Context) error) {
+func eventually(t testing.TB, check func(context.Context) error) {
 	t.Helper()
 	for ctx, last := within(t), error(nil); ; time.Sleep(50 * time.Millisecond) {
 		err := check(ctx)

@@ -22,7 +22,7 @@ import (
 )
 
 // addStandby starts a standby, and waits until it has a recovery point.
-func (no *nodes) addStandby(t *testing.T, name string) (standby *process.Node, adminAddress string) {
+func (no *nodes) addStandby(t testing.TB, name string) (standby *process.Node, adminAddress string) {
 	a := freeAddresses(t, 2)
 	standby = process.New(t, "", "cluster.standby=true", "cluster.address="+a[0], "cluster.join="+no.join, "node.name="+name, "admin.address="+a[1])
 	standby.Start()
@@ -31,17 +31,26 @@ func (no *nodes) addStandby(t *testing.T, name string) (standby *process.Node, a
 }
 
 // awaitStandby waits until the first standby has everything from before a time.
-func (no *nodes) awaitStandby(t *testing.T, since time.Time) {
+func (no *nodes) awaitStandby(t testing.TB, since time.Time) {
 	eventually(t, func(ctx context.Context) error {
-		var s adminapi.Cluster
 		asked := time.Now()
-		if err := get(ctx, "http://"+no.admin[0]+"/api/v1/cluster", &s); err != nil {
-			return err
-		} else if len(s.Standbys) == 0 || s.Standbys[0].Lag == nil || *s.Standbys[0].Lag > asked.Sub(since).Seconds() {
-			return fmt.Errorf("the standby is behind: %+v", s.Standbys)
+		lag, err := no.readStandbyLag(ctx)
+		if err == nil && lag > asked.Sub(since) {
+			return fmt.Errorf("the standby is %v behind", lag)
 		}
-		return nil
+		return err
 	})
+}
+
+// readStandbyLag returns the age of the first standby's recovery point.
+func (no *nodes) readStandbyLag(ctx context.Context) (time.Duration, error) {
+	var s adminapi.Cluster
+	if err := get(ctx, "http://"+no.admin[0]+"/api/v1/cluster", &s); err != nil {
+		return 0, err
+	} else if len(s.Standbys) == 0 || s.Standbys[0].Lag == nil {
+		return 0, fmt.Errorf("no standby has a recovery point: %+v", s.Standbys)
+	}
+	return time.Duration(*s.Standbys[0].Lag * float64(time.Second)), nil
 }
 
 // runOffline runs a command that needs no node, and checks its exit status and output.
