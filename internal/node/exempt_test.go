@@ -1,10 +1,12 @@
-package node
+package node_test
 
 import (
 	"net"
 	"testing"
 
 	"github.com/millrace-mq/millrace/internal/config"
+	"github.com/millrace-mq/millrace/internal/node"
+	"github.com/millrace-mq/millrace/test/support/nodetest"
 	"github.com/millrace-mq/millrace/test/support/wire"
 )
 
@@ -16,9 +18,9 @@ func addOpenListener(c *config.Config) {
 }
 
 // joinExempt connects through the listener "open", or as a connector or the admin API does.
-func joinExempt(t *testing.T, n *Node, listener string, p wire.Connect) *wire.Conn {
+func joinExempt(t *testing.T, n *node.Node, listener string, p wire.Connect) *wire.Conn {
 	t.Helper()
-	dial := func() (net.Conn, error) { return n.connectInProcess(listener) }
+	dial := func() (net.Conn, error) { return n.ConnectInProcess(listener) }
 	if listener == "open" {
 		dial = func() (net.Conn, error) { return net.Dial("tcp", n.Addr(listener).String()) }
 	}
@@ -35,28 +37,28 @@ func joinExempt(t *testing.T, n *Node, listener string, p wire.Connect) *wire.Co
 // ACL rules do not withhold the retained messages of an exempt publisher, but do withhold those of
 // an anonymous client of an ordinary listener that has the same client ID.
 func TestExemptPublishersAreNotRechecked(t *testing.T) {
-	for _, listener := range []string{"open", connectorListenerName("far"), adminListenerName} {
+	for _, listener := range []string{"open", node.ConnectorListenerName("far"), node.AdminListenerName} {
 		t.Run(listener, func(t *testing.T) {
-			n := ruled(t, readerRules+"  - allow: publish\n", addOpenListener)
-			away := join(t, n.Node, "reader-away", true)
+			n := nodetest.StartWithRules(t, readerRules+"  - allow: publish\n", addOpenListener)
+			away := nodetest.Join(t, n.Node, "reader-away", true)
 			away.Subscribe("data/#", 1)
 			away.Leave()
-			ordinary := join(t, n.Node, "writer", false)
+			ordinary := nodetest.Join(t, n.Node, "writer", false)
 			ordinary.Publish(wire.Publish{Topic: "data/revoked", Payload: "x", QoS: 1, Retain: true})
 			ordinary.Leave()
 
 			will := &wire.Will{Topic: "will", Payload: "gone", QoS: 1}
 			exempt := joinExempt(t, n.Node, listener, wire.Connect{Will: will})
 			exempt.Publish(wire.Publish{Topic: "data/kept", Payload: "1", QoS: 1, Retain: true})
-			n.setRules(t, readerRules)
-			waitForRightsReview(t, exempt)
+			n.SetRules(t, readerRules)
+			nodetest.WaitForRightsReview(t, exempt)
 			exempt.Publish(wire.Publish{Topic: "data/reloaded", Payload: "2", QoS: 1})
 
-			away = join(t, n.Node, "reader-away", true)
+			away = nodetest.Join(t, n.Node, "reader-away", true)
 			away.Deliver("data/revoked", "x")
 			away.Deliver("data/kept", "1")
 			away.Deliver("data/reloaded", "2")
-			reader := join(t, n.Node, "reader", false)
+			reader := nodetest.Join(t, n.Node, "reader", false)
 			reader.Subscribe("#", 1)
 			reader.Deliver("data/kept", "1")
 			reader.Quiet()

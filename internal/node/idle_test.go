@@ -1,4 +1,4 @@
-package node
+package node_test
 
 import (
 	"log/slog"
@@ -6,12 +6,14 @@ import (
 	"testing"
 
 	"github.com/millrace-mq/millrace/internal/broker"
+	"github.com/millrace-mq/millrace/internal/node"
+	"github.com/millrace-mq/millrace/test/support/nodetest"
 )
 
 // Garbage allocated during a connect stays in memory until the heap has doubled, so it adds to the
 // memory used per client. TestConnectProducesLittleGarbage covers the broker's share.
 func TestLoginLeavesNoGarbage(t *testing.T) {
-	n, err := Start(t.Context(), testConfig(t.TempDir()), slog.New(slog.DiscardHandler))
+	n, err := node.Start(t.Context(), nodetest.NewConfig(t.TempDir()), slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -20,7 +22,7 @@ func TestLoginLeavesNoGarbage(t *testing.T) {
 	}
 	peer := &broker.ClientIdentity{Listener: "mqtt", ClientID: "c", Remote: &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)}}
 	left := testing.AllocsPerRun(1000, func() {
-		if _, known, err := n.access.Recall(peer, nil); !known || err != nil {
+		if _, known, err := n.Internals().Access.Recall(peer, nil); !known || err != nil {
 			t.Fatal(known, err)
 		}
 	})

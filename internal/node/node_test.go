@@ -2,7 +2,6 @@ package node_test
 
 import (
 	"context"
-	"log/slog"
 	"net"
 	"os"
 	"path/filepath"
@@ -12,19 +11,8 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace"
+	"github.com/millrace-mq/millrace/test/support/nodetest"
 )
-
-func discard() *slog.Logger { return slog.New(slog.DiscardHandler) }
-
-// config returns a configuration with free ports and a temporary data directory.
-func config(t *testing.T) *millrace.Config {
-	t.Helper()
-	cfg := millrace.Defaults()
-	cfg.Node.DataDir = t.TempDir()
-	cfg.Admin.Address = "127.0.0.1:0"
-	cfg.Listeners = map[string]millrace.Listener{"tcp": {Type: millrace.MQTT, Address: "127.0.0.1:0"}}
-	return cfg
-}
 
 // A start that fails at any step returns the reason and leaks no goroutines or addresses. The next
 // node can use the data directory.
@@ -39,7 +27,7 @@ func TestFailedStartLeavesNothing(t *testing.T) {
 		t.Fatal(err)
 	}
 	before := runtime.NumGoroutine()
-	cfg := config(t)
+	cfg := nodetest.NewAdminConfig(t)
 	for name, spoil := range map[string]func(c *millrace.Config){
 		"max_inflight":          func(c *millrace.Config) { c.Limits.MaxInflight = 0 },
 		"node.data_dir":         func(c *millrace.Config) { c.Node.DataDir = file },
@@ -49,14 +37,14 @@ func TestFailedStartLeavesNothing(t *testing.T) {
 	} {
 		bad := *cfg
 		spoil(&bad)
-		if node, err := millrace.Start(t.Context(), &bad, discard()); err == nil {
+		if node, err := millrace.Start(t.Context(), &bad, nodetest.Discard()); err == nil {
 			node.Stop(t.Context())
 			t.Errorf("%s: started", name)
 		} else if !strings.Contains(err.Error(), name) {
 			t.Errorf("%s: the error does not say so: %v", name, err)
 		}
 	}
-	node, err := millrace.Start(t.Context(), cfg, discard())
+	node, err := millrace.Start(t.Context(), cfg, nodetest.Discard())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -78,8 +66,8 @@ func listeners(kind millrace.ListenerType, address string) map[string]millrace.L
 
 // Stop may be called repeatedly and concurrently. Start and Stop do not modify the settings.
 func TestStopTwice(t *testing.T) {
-	cfg := config(t)
-	node, err := millrace.Start(t.Context(), cfg, discard())
+	cfg := nodetest.NewAdminConfig(t)
+	node, err := millrace.Start(t.Context(), cfg, nodetest.Discard())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -122,13 +110,13 @@ func TestLoadConfigAndCheck(t *testing.T) {
 // durable.
 func TestStartRemovesLeftoverBackupCheckpoint(t *testing.T) {
 	for _, durable := range []bool{true, false} {
-		cfg := config(t)
+		cfg := nodetest.NewAdminConfig(t)
 		cfg.Sessions.Durable = durable
 		left := filepath.Join(cfg.Node.DataDir, "checkpoint")
 		if err := os.Mkdir(left, 0o700); err != nil {
 			t.Fatal(err)
 		}
-		node, err := millrace.Start(t.Context(), cfg, discard())
+		node, err := millrace.Start(t.Context(), cfg, nodetest.Discard())
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -8,12 +8,13 @@ import (
 
 	"github.com/millrace-mq/millrace"
 	"github.com/millrace-mq/millrace/internal/store/datadir"
+	"github.com/millrace-mq/millrace/test/support/nodetest"
 )
 
 // startError starts and stops a node, and returns the error of the start.
 func startError(t *testing.T, cfg *millrace.Config, opts ...millrace.Option) error {
 	t.Helper()
-	n, err := millrace.Start(t.Context(), cfg, discard(), opts...)
+	n, err := millrace.Start(t.Context(), cfg, nodetest.Discard(), opts...)
 	if err == nil {
 		if err := n.Stop(t.Context()); err != nil {
 			t.Error(err)
@@ -38,7 +39,7 @@ func mustSucceed(t *testing.T, err error) {
 
 // bareCopy returns the default test settings for the data directory of cfg.
 func bareCopy(t *testing.T, cfg *millrace.Config) *millrace.Config {
-	bare := config(t)
+	bare := nodetest.NewAdminConfig(t)
 	bare.Node.DataDir, bare.Cluster.Address = cfg.Node.DataDir, cfg.Cluster.Address
 	return bare
 }
@@ -46,7 +47,7 @@ func bareCopy(t *testing.T, cfg *millrace.Config) *millrace.Config {
 func TestProtectionDoesNotEndByOmission(t *testing.T) {
 	secret := millrace.Secret(strings.Repeat("s", 32))
 	for name, set := range map[string]func(c *millrace.Config){
-		"access.rules": func(c *millrace.Config) { writeRulesFile(t, c, "rules: [{allow: publish, topics: [a]}]") },
+		"access.rules": func(c *millrace.Config) { nodetest.WriteRulesFile(t, c, "rules: [{allow: publish, topics: [a]}]") },
 		"access.users": func(c *millrace.Config) {
 			c.Access.Users = writePasswordFile(t, filepath.Join(t.TempDir(), "p"), "bob")
 		},
@@ -58,11 +59,11 @@ func TestProtectionDoesNotEndByOmission(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			cfg := config(t)
+			cfg := nodetest.NewAdminConfig(t)
 			bare, meant := bareCopy(t, cfg), bareCopy(t, cfg)
 			meant.Node.RunWithout = []string{name}
 			set(cfg)
-			withRunningNode(t, cfg, func(_ *adminRig, n *millrace.Node) {
+			nodetest.WithRunningNode(t, cfg, func(_ *nodetest.Admin, n *millrace.Node) {
 				expectOmission(t, n.Reload(bare), name)
 				expectOmission(t, millrace.Check(bare), name)
 				mustSucceed(t, n.Reload(meant))
@@ -84,52 +85,52 @@ func TestProtectionDoesNotEndByOmission(t *testing.T) {
 
 // Earlier versions wrote no record, and backups have none.
 func TestCatalogRemembersProtections(t *testing.T) {
-	cfg := config(t)
-	writeRulesFile(t, cfg, "rules: [{allow: publish, topics: [a]}]")
+	cfg := nodetest.NewAdminConfig(t)
+	nodetest.WriteRulesFile(t, cfg, "rules: [{allow: publish, topics: [a]}]")
 	mustSucceed(t, startError(t, cfg))
 	mustSucceed(t, os.Remove(filepath.Join(cfg.Node.DataDir, datadir.ProtectionFile)))
 	expectOmission(t, startError(t, bareCopy(t, cfg)), "access.rules")
 }
 
 func TestStartRefusesAnEmptiedFile(t *testing.T) {
-	cfg := config(t)
-	writeRulesFile(t, cfg, "rules: [{allow: all}]")
+	cfg := nodetest.NewAdminConfig(t)
+	nodetest.WriteRulesFile(t, cfg, "rules: [{allow: all}]")
 	mustSucceed(t, startError(t, cfg))
-	writeRulesFile(t, cfg, "\n")
+	nodetest.WriteRulesFile(t, cfg, "\n")
 	for _, err := range []error{millrace.Check(cfg), startError(t, cfg)} {
 		if err == nil || !strings.Contains(err.Error(), "is empty") {
 			t.Errorf("got %v", err)
 		}
 	}
-	writeRulesFile(t, cfg, "# Deny everything.\n")
+	nodetest.WriteRulesFile(t, cfg, "# Deny everything.\n")
 	mustSucceed(t, startError(t, cfg))
 }
 
 func TestProgramAccessDoesNotEndByOmission(t *testing.T) {
-	cfg := config(t)
-	mustSucceed(t, startError(t, cfg, millrace.WithAccess(acceptAllAccess{})))
+	cfg := nodetest.NewAdminConfig(t)
+	mustSucceed(t, startError(t, cfg, millrace.WithAccess(nodetest.AcceptAllAccess{})))
 	mustSucceed(t, millrace.Check(cfg))
 	expectOmission(t, startError(t, cfg), "WithAccess")
 }
 
 func TestClusterProtectionDoesNotEndByOmission(t *testing.T) {
-	cfg := config(t)
+	cfg := nodetest.NewAdminConfig(t)
 	cfg.Cluster.Address, cfg.Admin.Token = "127.0.0.1:0", millrace.Secret(strings.Repeat("s", 32))
-	writeRulesFile(t, cfg, "rules: [{allow: publish, topics: [a]}]")
+	nodetest.WriteRulesFile(t, cfg, "rules: [{allow: publish, topics: [a]}]")
 	mustSucceed(t, startError(t, cfg))
 	bare := bareCopy(t, cfg)
 	expectOmission(t, millrace.Check(bare), "admin.token")
 	expectOmission(t, startError(t, bare), "admin.token")
 	bare.Admin.Token = cfg.Admin.Token
 	mustSucceed(t, millrace.Check(bare))
-	withRunningNode(t, bare, func(r *adminRig, n *millrace.Node) {
+	nodetest.WithRunningNode(t, bare, func(r *nodetest.Admin, n *millrace.Node) {
 		expectOmission(t, n.ApplyConfig(t.Context(), bare), "access.rules")
-		r.want(400, "POST", "/api/v1/config", `{"own": true, "confirm": true}`)
-		r.want(400, "POST", "/api/v1/config", `{"settings": {}, "confirm": true}`)
-		r.want(200, "POST", "/api/v1/config", `{"settings": {}, "dry_run": true}`)
-		if got := loginOutcome(r, "", ""); got != "obeys" {
+		r.Want(400, "POST", "/api/v1/config", `{"own": true, "confirm": true}`)
+		r.Want(400, "POST", "/api/v1/config", `{"settings": {}, "confirm": true}`)
+		r.Want(200, "POST", "/api/v1/config", `{"settings": {}, "dry_run": true}`)
+		if got := nodetest.LoginOutcome(r, "", ""); got != "obeys" {
 			t.Errorf("a client %s", got)
 		}
-		r.want(200, "POST", "/api/v1/config", `{"settings": {}, "confirm": true, "run_without": ["access.rules"]}`)
+		r.Want(200, "POST", "/api/v1/config", `{"settings": {}, "confirm": true, "run_without": ["access.rules"]}`)
 	})
 }

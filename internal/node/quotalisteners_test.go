@@ -5,12 +5,13 @@ import (
 	"testing"
 
 	"github.com/millrace-mq/millrace"
+	"github.com/millrace-mq/millrace/test/support/nodetest"
 )
 
 func TestListenerOfAQuotaCanBeRenamed(t *testing.T) {
 	for _, order := range []string{"apply first", "restart first"} {
 		t.Run(order, func(t *testing.T) {
-			base := config(t)
+			base := nodetest.NewAdminConfig(t)
 			base.Cluster.Address = "127.0.0.1:0"
 			named := func(listener, inQuota string) *millrace.Config {
 				cfg := bareCopy(t, base)
@@ -20,8 +21,8 @@ func TestListenerOfAQuotaCanBeRenamed(t *testing.T) {
 				cfg.Quotas = map[string]millrace.Quota{"guests": q}
 				return cfg
 			}
-			withRunningNode(t, named("old", "old"), func(r *adminRig, n *millrace.Node) {
-				r.want(400, "POST", "/api/v1/config", `{"set": {"quotas.guests.listeners": "mistyped"}, "confirm": true}`)
+			nodetest.WithRunningNode(t, named("old", "old"), func(r *nodetest.Admin, n *millrace.Node) {
+				r.Want(400, "POST", "/api/v1/config", `{"set": {"quotas.guests.listeners": "mistyped"}, "confirm": true}`)
 			})
 			if err := startError(t, named("new", "old")); err == nil || !strings.Contains(err.Error(), "listener old is not configured") {
 				t.Errorf("a rename of only the listener: %v", err)
@@ -30,10 +31,10 @@ func TestListenerOfAQuotaCanBeRenamed(t *testing.T) {
 			if order == "apply first" {
 				first = named("old", "old")
 			}
-			withRunningNode(t, first, func(_ *adminRig, n *millrace.Node) {
+			nodetest.WithRunningNode(t, first, func(_ *nodetest.Admin, n *millrace.Node) {
 				mustSucceed(t, n.ApplyConfig(t.Context(), named("new", "new")))
 			})
-			withRunningNode(t, named("new", "new"), func(_ *adminRig, n *millrace.Node) {
+			nodetest.WithRunningNode(t, named("new", "new"), func(_ *nodetest.Admin, n *millrace.Node) {
 				if got := n.Config().Quotas["guests"].Listeners; got[0] != "new" || n.Addr("new") == nil {
 					t.Errorf("the quota has the listeners %q", got)
 				}

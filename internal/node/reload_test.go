@@ -1,4 +1,4 @@
-package node
+package node_test
 
 import (
 	"bytes"
@@ -17,8 +17,10 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/config"
+	"github.com/millrace-mq/millrace/internal/node"
 	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
+	"github.com/millrace-mq/millrace/test/support/nodetest"
 )
 
 // changeSetting sets a setting to a different valid value.
@@ -57,9 +59,9 @@ func TestReloadedSettingsReachTheNode(t *testing.T) {
 			next := config.Default().Completed()
 			changeSetting(reflect.ValueOf(next).Elem().FieldByName(section).Field(i), fields.Field(i).Tag)
 			now, taken, restart := old.Reloaded(next)
-			applied := !reflect.DeepEqual(brokerLimits(old), brokerLimits(now)) || listenerLimits(old) != listenerLimits(now) || old.Log.Level != now.Log.Level || flappingPolicy(old) != flappingPolicy(now) ||
+			applied := !reflect.DeepEqual(node.BrokerLimits(old), node.BrokerLimits(now)) || node.ListenerLimits(old) != node.ListenerLimits(now) || old.Log.Level != now.Log.Level || node.FlappingPolicy(old) != node.FlappingPolicy(now) ||
 				catalog.BacklogPolicyOf(old) != catalog.BacklogPolicyOf(now)
-			could := !reflect.DeepEqual(brokerLimits(old), brokerLimits(next)) || listenerLimits(old) != listenerLimits(next)
+			could := !reflect.DeepEqual(node.BrokerLimits(old), node.BrokerLimits(next)) || node.ListenerLimits(old) != node.ListenerLimits(next)
 			if len(taken)+len(restart) != 1 || (len(taken) == 1) != applied || could && !applied {
 				t.Errorf("%s.%s: taken %v, need a restart %v, the node is told: %v", section, fields.Field(i).Name, taken, restart, applied)
 			}
@@ -78,9 +80,9 @@ func fieldIndex(section string) int {
 
 // Reloaded limits apply to new connections. Connected clients keep the limits that they received.
 func TestReload(t *testing.T) {
-	cfg := testConfig(t.TempDir())
+	cfg := nodetest.NewConfig(t.TempDir())
 	var log bytes.Buffer
-	n, err := Start(t.Context(), cfg, slog.New(slog.NewTextHandler(&log, nil)))
+	n, err := node.Start(t.Context(), cfg, slog.New(slog.NewTextHandler(&log, nil)))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -139,8 +141,8 @@ func TestConnectorsAreReloaded(t *testing.T) {
 		calls <- r.URL.Path + " " + string(body)
 	}))
 	defer hook.Close()
-	cfg := testConfig(t.TempDir())
-	n, err := Start(t.Context(), cfg, slog.New(slog.DiscardHandler))
+	cfg := nodetest.NewConfig(t.TempDir())
+	n, err := node.Start(t.Context(), cfg, slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -177,15 +179,15 @@ func TestConnectorsAreReloaded(t *testing.T) {
 	case <-time.After(time.Minute):
 		t.Error("nothing has come")
 	}
-	if err := n.Reload(cfg); err != nil || len(n.connectors.Status()) > 0 {
-		t.Errorf("without the connector: %v, and %v run", err, n.connectors.Status())
+	if err := n.Reload(cfg); err != nil || len(n.Internals().Connectors.Status()) > 0 {
+		t.Errorf("without the connector: %v, and %v run", err, n.Internals().Connectors.Status())
 	}
 }
 
 // A reload is rejected if its settings conflict with a setting that stays in effect until a
 // restart.
 func TestReloadValidatesTheSettingsInEffect(t *testing.T) {
-	n := start(t, "/data", func(c *config.Config) { c.Storage.SyncInterval = time.Minute }, InMemory())
+	n := nodetest.Start(t, "/data", func(c *config.Config) { c.Storage.SyncInterval = time.Minute }, node.InMemory())
 	file := filepath.Join(t.TempDir(), "millrace.yaml")
 	if err := os.WriteFile(file, []byte(`connectors: {e: {url: "mqtt://127.0.0.1:1", exactly_once: true, out: ["o/#"]}}`), 0o600); err != nil {
 		t.Fatal(err)
@@ -194,9 +196,9 @@ func TestReloadValidatesTheSettingsInEffect(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	next := testConfig("/data")
+	next := nodetest.NewConfig("/data")
 	next.Connectors = loaded.Connectors
-	if err := n.Reload(next); err == nil || !strings.Contains(err.Error(), "restart") || len(n.connectors.Status()) != 0 {
-		t.Errorf("the reload returned %v and started %d connectors", err, len(n.connectors.Status()))
+	if err := n.Reload(next); err == nil || !strings.Contains(err.Error(), "restart") || len(n.Internals().Connectors.Status()) != 0 {
+		t.Errorf("the reload returned %v and started %d connectors", err, len(n.Internals().Connectors.Status()))
 	}
 }

@@ -3,7 +3,6 @@ package node_test
 import (
 	"bytes"
 	"fmt"
-	"net/http"
 	"os"
 	"path/filepath"
 	"strings"
@@ -12,42 +11,8 @@ import (
 	"github.com/millrace-mq/millrace"
 	"github.com/millrace-mq/millrace/internal/access/users"
 	"github.com/millrace-mq/millrace/internal/store/datadir"
-	"github.com/millrace-mq/millrace/internal/transport/client"
-	"github.com/millrace-mq/millrace/mqtt"
+	"github.com/millrace-mq/millrace/test/support/nodetest"
 )
-
-// withRunningNode starts a node on the data directory of cfg and calls do while it runs.
-func withRunningNode(t *testing.T, cfg *millrace.Config, do func(r *adminRig, n *millrace.Node)) {
-	t.Helper()
-	n, err := millrace.Start(t.Context(), cfg, discard())
-	if err != nil {
-		t.Fatal(err)
-	}
-	do(&adminRig{t, "http://" + n.AdminAddr().String(), string(cfg.Admin.Token), n.Addr("tcp").String()}, n)
-	http.DefaultClient.CloseIdleConnections()
-	if err := n.Stop(t.Context()); err != nil {
-		t.Error(err)
-	}
-}
-
-// loginOutcome describes the result of logging in and publishing to topic b, when the ACL rules
-// allow only topic a.
-func loginOutcome(r *adminRig, user, password string) string {
-	r.t.Helper()
-	o := client.Options{URL: "mqtt://" + r.mqtt, Username: user}
-	if password != "" {
-		o.Password = []byte(password)
-	}
-	c, err := client.Dial(r.t.Context(), o)
-	if err != nil {
-		return "refused"
-	}
-	defer c.Close()
-	if c.Publish(r.t.Context(), &mqtt.Publish{Topic: []byte("b"), QoS: 1}) != nil {
-		return "obeys"
-	}
-	return "may all"
-}
 
 // A node restored from a backup with default settings refuses the same clients as the original,
 // regardless of the original's settings and of changes made while it ran.
@@ -85,17 +50,17 @@ func TestRestoredNodeKeepsAccessControl(t *testing.T) {
 		"no users": {func(*millrace.Config) {}, "may all", "may all", ""},
 	} {
 		t.Run(name, func(t *testing.T) {
-			cfg, saved := config(t), bytes.Buffer{}
+			cfg, saved := nodetest.NewAdminConfig(t), bytes.Buffer{}
 			c.set(cfg)
-			withRunningNode(t, cfg, func(r *adminRig, n *millrace.Node) {
+			nodetest.WithRunningNode(t, cfg, func(r *nodetest.Admin, n *millrace.Node) {
 				if c.ben != "" {
-					r.want(204, "PUT", "/api/v1/users/ben", `{"password":"b"}`)
+					r.Want(204, "PUT", "/api/v1/users/ben", `{"password":"b"}`)
 				}
 				if err := n.Backup(t.Context(), &saved, false); err != nil {
 					t.Fatal(err)
 				}
 			})
-			restored := config(t)
+			restored := nodetest.NewAdminConfig(t)
 			if _, err := millrace.Restore(&saved, restored.Node.DataDir, nil); err != nil {
 				t.Fatal(err)
 			}
@@ -103,9 +68,9 @@ func TestRestoredNodeKeepsAccessControl(t *testing.T) {
 				expectOmission(t, startError(t, restored), "access.jwt")
 				restored.Node.RunWithout = []string{"access.jwt"}
 			}
-			withRunningNode(t, restored, func(r *adminRig, _ *millrace.Node) {
+			nodetest.WithRunningNode(t, restored, func(r *nodetest.Admin, _ *millrace.Node) {
 				for _, who := range [][3]string{{"", "", c.nobody}, {"anna", "wrong", c.nobody}, {"anna", "sesame", c.by}, {"ben", "b", c.ben}} {
-					if got := loginOutcome(r, who[0], who[1]); got != who[2] && who[2] != "" {
+					if got := nodetest.LoginOutcome(r, who[0], who[1]); got != who[2] && who[2] != "" {
 						t.Errorf("%q with %q: %s, want %s", who[0], who[1], got, who[2])
 					}
 				}
@@ -117,7 +82,7 @@ func TestRestoredNodeKeepsAccessControl(t *testing.T) {
 // Every entry of the data directory is listed in the table in docs/operations/operating.md, and the
 // entries marked as saved are in a backup.
 func TestDataDirContentsAreDocumented(t *testing.T) {
-	cfg, saved, found := config(t), bytes.Buffer{}, map[string]bool{}
+	cfg, saved, found := nodetest.NewAdminConfig(t), bytes.Buffer{}, map[string]bool{}
 	cfg.Cluster.Address = "127.0.0.1:0"
 	look := func(dir string, see func(name string)) {
 		all, err := os.ReadDir(dir)
@@ -139,7 +104,7 @@ func TestDataDirContentsAreDocumented(t *testing.T) {
 	}
 	write("users", "")
 	write("rules", "topic #\n")
-	withRunningNode(t, cfg, func(_ *adminRig, n *millrace.Node) {
+	nodetest.WithRunningNode(t, cfg, func(_ *nodetest.Admin, n *millrace.Node) {
 		if err := n.Backup(t.Context(), &saved, false); err != nil {
 			t.Fatal(err)
 		}
@@ -173,12 +138,12 @@ func TestDataDirContentsAreDocumented(t *testing.T) {
 func restoreInto(t *testing.T, cfg *millrace.Config) *millrace.Config {
 	t.Helper()
 	var saved bytes.Buffer
-	withRunningNode(t, cfg, func(_ *adminRig, n *millrace.Node) {
+	nodetest.WithRunningNode(t, cfg, func(_ *nodetest.Admin, n *millrace.Node) {
 		if err := n.Backup(t.Context(), &saved, false); err != nil {
 			t.Fatal(err)
 		}
 	})
-	restored := config(t)
+	restored := nodetest.NewAdminConfig(t)
 	if _, err := millrace.Restore(&saved, restored.Node.DataDir, nil); err != nil {
 		t.Fatal(err)
 	}
@@ -194,15 +159,15 @@ func writePasswordFile(t *testing.T, path, user string) string {
 }
 
 func TestRestoredUsersDoNotReturnWhenTheSettingIsRemoved(t *testing.T) {
-	cfg := config(t)
+	cfg := nodetest.NewAdminConfig(t)
 	cfg.Access.Users = writePasswordFile(t, filepath.Join(t.TempDir(), "passwd"), "bob")
 	restored := restoreInto(t, cfg)
 	restored.Access.Users = writePasswordFile(t, cfg.Access.Users, "anna")
-	withRunningNode(t, restored, func(*adminRig, *millrace.Node) {})
+	nodetest.WithRunningNode(t, restored, func(*nodetest.Admin, *millrace.Node) {})
 	restored.Access.Users, restored.Access.JWT.Secret = "", millrace.Secret(strings.Repeat("s", 32))
 	restored.Node.RunWithout, restored.Access.JWT.Audience = []string{"access.users"}, "any"
-	withRunningNode(t, restored, func(r *adminRig, _ *millrace.Node) {
-		if got := loginOutcome(r, "bob", "sesame"); got != "refused" {
+	nodetest.WithRunningNode(t, restored, func(r *nodetest.Admin, _ *millrace.Node) {
+		if got := nodetest.LoginOutcome(r, "bob", "sesame"); got != "refused" {
 			t.Errorf("the removed user %s", got)
 		}
 	})
@@ -217,16 +182,16 @@ func TestRestoredClusterHasNoUnappliedSettings(t *testing.T) {
 			c.Access.Users, c.Limits.MaxQueuedMessages = writePasswordFile(t, filepath.Join(t.TempDir(), "passwd"), "bob"), 77
 		},
 	} {
-		cfg := config(t)
+		cfg := nodetest.NewAdminConfig(t)
 		cfg.Cluster.Address = "127.0.0.1:0"
 		set(cfg)
 		restored := restoreInto(t, cfg)
 		restored.Cluster.Address = cfg.Cluster.Address
-		withRunningNode(t, restored, func(r *adminRig, _ *millrace.Node) {
-			if nodes := fmt.Sprint(r.want(200, "GET", "/api/v1/config", nil)); strings.Contains(nodes, "unapplied:") {
+		nodetest.WithRunningNode(t, restored, func(r *nodetest.Admin, _ *millrace.Node) {
+			if nodes := fmt.Sprint(r.Want(200, "GET", "/api/v1/config", nil)); strings.Contains(nodes, "unapplied:") {
 				t.Errorf("%s: %s", name, nodes[strings.Index(nodes, "unapplied:"):])
 			}
-			if got := loginOutcome(r, "", ""); got != "refused" {
+			if got := nodetest.LoginOutcome(r, "", ""); got != "refused" {
 				t.Errorf("%s: an anonymous client %s", name, got)
 			}
 		})
@@ -234,12 +199,12 @@ func TestRestoredClusterHasNoUnappliedSettings(t *testing.T) {
 }
 
 func TestConfiguredPasswordFileIsNeverRenamed(t *testing.T) {
-	cfg := config(t)
+	cfg := nodetest.NewAdminConfig(t)
 	cfg.Cluster.Address = "127.0.0.1:0"
 	writePasswordFile(t, filepath.Join(cfg.Node.DataDir, "users"), "bob")
 	cfg.Access.Users = cfg.Node.DataDir + "/./users"
-	withRunningNode(t, cfg, func(r *adminRig, _ *millrace.Node) {
-		if got := loginOutcome(r, "bob", "sesame"); got == "refused" {
+	nodetest.WithRunningNode(t, cfg, func(r *nodetest.Admin, _ *millrace.Node) {
+		if got := nodetest.LoginOutcome(r, "bob", "sesame"); got == "refused" {
 			t.Error("the user is refused")
 		}
 	})
@@ -247,12 +212,12 @@ func TestConfiguredPasswordFileIsNeverRenamed(t *testing.T) {
 
 // A start without cluster.address replaces the cluster's settings with the node's own.
 func TestStandaloneStartKeepsTheUsersOfACluster(t *testing.T) {
-	cfg := config(t)
+	cfg := nodetest.NewAdminConfig(t)
 	cfg.Cluster.Address, cfg.Access.Users = "127.0.0.1:0", writePasswordFile(t, filepath.Join(t.TempDir(), "passwd"), "bob")
 	restored := restoreInto(t, cfg)
 	for _, restored.Cluster.Address = range []string{cfg.Cluster.Address, "", cfg.Cluster.Address} {
-		withRunningNode(t, restored, func(r *adminRig, _ *millrace.Node) {
-			if got := loginOutcome(r, "", ""); got != "refused" {
+		nodetest.WithRunningNode(t, restored, func(r *nodetest.Admin, _ *millrace.Node) {
+			if got := nodetest.LoginOutcome(r, "", ""); got != "refused" {
 				t.Errorf("with the address %q, an anonymous client %s", restored.Cluster.Address, got)
 			}
 		})
@@ -260,11 +225,11 @@ func TestStandaloneStartKeepsTheUsersOfACluster(t *testing.T) {
 }
 
 func TestStandaloneStartNeedsThePasswordFileOfACluster(t *testing.T) {
-	cfg := config(t)
+	cfg := nodetest.NewAdminConfig(t)
 	cfg.Cluster.Address, cfg.Access.Users = "127.0.0.1:0", writePasswordFile(t, filepath.Join(t.TempDir(), "passwd"), "bob")
-	withRunningNode(t, cfg, func(*adminRig, *millrace.Node) {})
+	nodetest.WithRunningNode(t, cfg, func(*nodetest.Admin, *millrace.Node) {})
 	cfg.Cluster.Address, cfg.Access.Users = "", ""
-	n, err := millrace.Start(t.Context(), cfg, discard())
+	n, err := millrace.Start(t.Context(), cfg, nodetest.Discard())
 	if err == nil {
 		t.Fatal("the node has started without users:", n.Stop(t.Context()))
 	}

@@ -1,4 +1,4 @@
-package node
+package node_test
 
 import (
 	"context"
@@ -12,9 +12,11 @@ import (
 
 	pebblefs "github.com/cockroachdb/pebble/v2/vfs"
 
+	"github.com/millrace-mq/millrace/internal/node"
 	"github.com/millrace-mq/millrace/internal/node/storage"
 	"github.com/millrace-mq/millrace/internal/platform/vfs"
 	"github.com/millrace-mq/millrace/internal/platform/vfs/memdisk"
+	"github.com/millrace-mq/millrace/test/support/nodetest"
 )
 
 // slowFS blocks the first read of the log until the test releases it.
@@ -50,13 +52,13 @@ func TestSlowStartReportsProgressAndCanBeCanceled(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	cfg := testConfig("data")
+	cfg := nodetest.NewConfig("data")
 	cfg.Admin.Address = l.Addr().String()
 	if err := l.Close(); err != nil {
 		t.Fatal(err)
 	}
 	disk := storage.Disk{Log: memdisk.New(), State: pebblefs.NewMem()}
-	n, err := Start(t.Context(), cfg, slog.New(slog.DiscardHandler), OnDisk(disk))
+	n, err := node.Start(t.Context(), cfg, slog.New(slog.DiscardHandler), node.OnDisk(disk))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -68,7 +70,7 @@ func TestSlowStartReportsProgressAndCanBeCanceled(t *testing.T) {
 	ctx, cancel := context.WithCancelCause(t.Context())
 	ended := make(chan error)
 	go func() {
-		_, err := Start(ctx, cfg, slog.New(slog.DiscardHandler), OnDisk(disk))
+		_, err := node.Start(ctx, cfg, slog.New(slog.DiscardHandler), node.OnDisk(disk))
 		ended <- err
 	}()
 	<-slow.reading
@@ -94,7 +96,7 @@ func TestSlowStartReportsProgressAndCanBeCanceled(t *testing.T) {
 
 // A readiness check before the first startup step reports that the node is starting.
 func TestNotReadyBeforeFirstStartupStep(t *testing.T) {
-	n := &Node{starting: newStartProgress(t.Context(), slog.New(slog.DiscardHandler))}
+	n := node.NewUnstarted(t.Context())
 	if err := n.CheckReady(); err == nil || !strings.Contains(err.Error(), "starting") {
 		t.Errorf("ready: %v", err)
 	}

@@ -1,4 +1,4 @@
-package node
+package node_test
 
 import (
 	"encoding/hex"
@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/millrace-mq/millrace/internal/config"
+	"github.com/millrace-mq/millrace/test/support/nodetest"
 	"github.com/millrace-mq/millrace/test/support/wire"
 )
 
@@ -40,10 +41,10 @@ func TestSpansOfAMessage(t *testing.T) {
 		}
 	}))
 	defer s.Close()
-	n := start(t, t.TempDir(), func(c *config.Config) { c.Telemetry.Endpoint = config.URL(s.URL) })
+	n := nodetest.Start(t, t.TempDir(), func(c *config.Config) { c.Telemetry.Endpoint = config.URL(s.URL) })
 	const trace, parent = "0af7651916cd43dd8448eb211c80319c", "b7ad6b7169203331"
 	for _, topic := range []string{"a", "$queue/a"} {
-		sub, pub := join(t, n, "sub", false), join(t, n, "pub", false)
+		sub, pub := nodetest.Join(t, n, "sub", false), nodetest.Join(t, n, "pub", false)
 		sub.Subscribe(topic, 1)
 		say := func(flags string) string {
 			pub.Publish(wire.Publish{Topic: topic, Payload: "x", QoS: 1, Props: []wire.Prop{wire.User("traceparent", "00-"+trace+"-"+parent+"-"+flags)}})
@@ -90,8 +91,8 @@ func TestSilentCollector(t *testing.T) {
 	}))
 	defer s.Close()
 	defer close(over)
-	n := start(t, t.TempDir(), func(c *config.Config) { c.Telemetry.Endpoint, c.Telemetry.OneIn = config.URL(s.URL), 1 })
-	c := join(t, n, "c", false)
+	n := nodetest.Start(t, t.TempDir(), func(c *config.Config) { c.Telemetry.Endpoint, c.Telemetry.OneIn = config.URL(s.URL), 1 })
+	c := nodetest.Join(t, n, "c", false)
 	c.Subscribe("a", 0)
 	for i := range 5000 { // more than the export queue holds
 		c.Publish(wire.Publish{Topic: "a", QoS: 1})

@@ -14,6 +14,7 @@ import (
 	"github.com/millrace-mq/millrace"
 	"github.com/millrace-mq/millrace/internal/store/datadir"
 	"github.com/millrace-mq/millrace/mqtt"
+	"github.com/millrace-mq/millrace/test/support/nodetest"
 	"github.com/millrace-mq/millrace/test/support/testcert"
 	"github.com/millrace-mq/millrace/test/support/wire"
 )
@@ -50,19 +51,10 @@ func (c *ticketClient) connect(n *millrace.Node, listener string) (resumed, acce
 	return conn.ConnectionState().DidResume, err == nil && connack[3] == 0
 }
 
-// writeServerKey writes a server certificate with a new key and returns a listener that uses it.
-func (a *authority) writeServerKey() millrace.Listener {
-	files := millrace.TLS{Cert: filepath.Join(a.dir, "cert.pem"), Key: filepath.Join(a.dir, "key.pem"), ClientCA: filepath.Join(a.dir, "ca.pem"), ClientAuth: "require"}
-	if err := testcert.WriteFiles(a.issue("localhost"), files.Cert, files.Key); err != nil {
-		a.t.Fatal(err)
-	}
-	return millrace.Listener{Type: millrace.MQTTS, Address: "127.0.0.1:0", TLS: files}
-}
-
 func startTicketNode(t *testing.T, cfg *millrace.Config, l millrace.Listener) *millrace.Node {
 	t.Helper()
 	cfg.Listeners = map[string]millrace.Listener{"tls": l, "other": l}
-	n, err := millrace.Start(t.Context(), cfg, discard())
+	n, err := millrace.Start(t.Context(), cfg, nodetest.Discard())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -71,9 +63,9 @@ func startTicketNode(t *testing.T, cfg *millrace.Config, l millrace.Listener) *m
 }
 
 func TestTLSSessionResumption(t *testing.T) {
-	a, cfg := newAuthority(t), config(t)
-	l, anna := a.writeServerKey(), a.issue("anna")
-	cfg.Access.CertificateUser, cfg.Access.CRL = "common_name", a.revoke()
+	a, cfg := nodetest.NewAuthority(t), nodetest.NewAdminConfig(t)
+	l, anna := a.WriteServerKey(), a.Issue("anna")
+	cfg.Access.CertificateUser, cfg.Access.CRL = "common_name", a.Revoke()
 	clients := []*ticketClient{{t: t, version: tls.VersionTLS12, cert: anna}, {t: t, version: tls.VersionTLS13, cert: anna}}
 	n := startTicketNode(t, cfg, l)
 	expect := func(when, listener string, wantResumed, wantAccepted bool) {
@@ -92,7 +84,7 @@ func TestTLSSessionResumption(t *testing.T) {
 	if info, err := os.Stat(filepath.Join(cfg.Node.DataDir, datadir.TicketsFile)); err != nil || runtime.GOOS != "windows" && info.Mode().Perm() != 0o600 {
 		t.Errorf("file of the secrets: %v, %v", info, err)
 	}
-	twoCAs := a.writeFile("two.pem", bytes.Join([][]byte{testcert.PEM(a.cert), testcert.PEM(testcert.NewCA("second"))}, nil))
+	twoCAs := a.WriteFile("two.pem", bytes.Join([][]byte{testcert.PEM(a.Cert), testcert.PEM(testcert.NewCA("second"))}, nil))
 	for name, change := range map[string]func(*millrace.TLS){
 		"other client_auth": func(s *millrace.TLS) { s.ClientAuth = "optional" },
 		"other client_ca":   func(s *millrace.TLS) { s.ClientCA = twoCAs },
@@ -107,23 +99,23 @@ func TestTLSSessionResumption(t *testing.T) {
 	expect("after a restart", "tls", true, true)
 	expect("on another listener", "other", false, true)
 
-	a.writeServerKey()
-	a.revoke(anna)
+	a.WriteServerKey()
+	a.Revoke(anna)
 	if err := n.ReloadFiles(); err != nil {
 		t.Fatal(err)
 	}
 	expect("with a reloaded server key and a revoked certificate", "tls", true, false)
-	a.revoke()
+	a.Revoke()
 	restart(l)
 	expect("after a restart with a new server key", "tls", false, true)
 }
 
 func TestTLSSessionResumesOnAnotherNode(t *testing.T) {
-	a, first, second := newAuthority(t), config(t), config(t)
-	l := a.writeServerKey()
+	a, first, second := nodetest.NewAuthority(t), nodetest.NewAdminConfig(t), nodetest.NewAdminConfig(t)
+	l := a.WriteServerKey()
 	first.Cluster.Address, second.Cluster.Address = wire.FreeAddress(t), wire.FreeAddress(t)
 	second.Node.Name, second.Cluster.Join = "second", []string{first.Cluster.Address}
-	c := &ticketClient{t: t, version: tls.VersionTLS12, cert: a.issue("anna")}
+	c := &ticketClient{t: t, version: tls.VersionTLS12, cert: a.Issue("anna")}
 	c.connect(startTicketNode(t, first, l), "tls")
 	n := startTicketNode(t, second, l)
 	// On a slow machine the exchange at startup can time out. The node then repeats it.

@@ -1,4 +1,4 @@
-package node
+package node_test
 
 import (
 	"fmt"
@@ -10,7 +10,9 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/access/users"
 	"github.com/millrace-mq/millrace/internal/config"
+	"github.com/millrace-mq/millrace/internal/node"
 	"github.com/millrace-mq/millrace/internal/store/datadir"
+	"github.com/millrace-mq/millrace/test/support/nodetest"
 )
 
 func TestUpgradeAsksBeforeItRefusesClients(t *testing.T) {
@@ -25,7 +27,7 @@ func TestUpgradeAsksBeforeItRefusesClients(t *testing.T) {
 		{settings: jwt + "access.jwt.audience=mqtt access.jwt.groups_claim=none"},
 	} {
 		dir := t.TempDir()
-		if err := start(t, dir, func(*config.Config) {}).Stop(t.Context()); err != nil {
+		if err := nodetest.Start(t, dir, func(*config.Config) {}).Stop(t.Context()); err != nil {
 			t.Fatal(err)
 		}
 		for name, text := range map[string]string{
@@ -44,8 +46,8 @@ func TestUpgradeAsksBeforeItRefusesClients(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		checkErr := Check(cfg)
-		n, startErr := Start(t.Context(), cfg, slog.New(slog.DiscardHandler))
+		checkErr := node.Check(cfg)
+		n, startErr := node.Start(t.Context(), cfg, slog.New(slog.DiscardHandler))
 		if startErr == nil {
 			startErr = n.Stop(t.Context())
 		}
