@@ -53,7 +53,7 @@ type consumer struct {
 	isReturning    bool                     // see Leave
 	isUnsubscribed bool                     // see unsubscribeMember
 	isFinishing    atomic.Bool              // isUnsubscribed, for use without the mutex
-	awaitsSpace    atomic.Bool              // the timer of retrySoon is running
+	awaitsRetry    atomic.Bool              // the timer of retryAfter is running
 
 	losses atomic.Int32 // see joinAfterLoss
 }

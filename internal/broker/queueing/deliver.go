@@ -46,7 +46,7 @@ func (w *worker) Deliver(p *queues.Partition, dc *queues.Consumer, d *partition.
 	case !cs.serves(p) && cs.hasBlockedPartitions():
 		return cs.block(p)
 	case min(qm.QoS, cs.sub.QoS) == 2 && w.LacksSpaceForLease(c):
-		cs.retrySoon()
+		cs.retryAfter(spaceRetryDelay)
 		return partition.NoRoom
 	case !cs.admitAlone(p, d):
 		return partition.NoRoom
@@ -228,7 +228,7 @@ func (c *consumer) Settling(oldest bool, now int64) {
 	}
 	g.stuck, g.isolation.hasTimedOut, g.restingSince = blockedMessagePosition{}, false, 0
 	if oldest {
-		g.lastSettledAt = now
+		g.lastSettledAt, g.isolation.hasLastAttempt = now, false
 	}
 	if c.isMember() {
 		c.window.recordAck(now)
@@ -322,14 +322,14 @@ func (c *consumer) block(p *queues.Partition) partition.OfferResult {
 // spaceRetryDelay is the pause before a consumer that waits for disk space gets another offer.
 const spaceRetryDelay = 5 * time.Millisecond
 
-// retrySoon resumes delivery after spaceRetryDelay.
-func (cs *consumer) retrySoon() {
-	if cs.awaitsSpace.Swap(true) {
+// retryAfter resumes delivery after a delay, unless that is scheduled already.
+func (cs *consumer) retryAfter(delay time.Duration) {
+	if cs.awaitsRetry.Swap(true) {
 		return
 	}
 	member := cs.member
-	time.AfterFunc(spaceRetryDelay, func() { // fires once
-		cs.awaitsSpace.Store(false)
+	time.AfterFunc(delay, func() { // fires once
+		cs.awaitsRetry.Store(false)
 		member.Resume()
 	})
 }

@@ -13,8 +13,9 @@ import (
 // earlier messages, and until it has settled the suspect.
 
 // maxSuspectPause limits each pause, because the client may acknowledge nothing until it has a full
-// batch. Only the lease or the connection limits the pause during a suspect's last attempt.
-const maxSuspectPause = 10 * time.Second
+// batch, or leave a failed job unacknowledged. Other suspects wait until a last attempt has ended,
+// and are offered again after each heldSuspectDelay.
+const maxSuspectPause, heldSuspectDelay = 10 * time.Second, time.Second
 
 // suspectIsolation is the part of clientConsumers that isolates suspects. All functions in this
 // file but RunTask require the client's mutex.
@@ -22,7 +23,9 @@ type suspectIsolation struct {
 	pause *suspectPause // nil if there is none
 	// hasTimedOut is set from the timeout of a pause until the client next settles a message.
 	hasTimedOut bool
-	awaited     blockedConsumer // the partition whose suspect waits for the client
+	// hasLastAttempt is set while the client's oldest lease, if it has one, is a last attempt.
+	hasLastAttempt bool
+	awaited        blockedConsumer // the partition whose suspect waits for the client
 }
 
 // A suspectPause lasts while the client has leases. It is also the event loop task of its timeout.
@@ -54,7 +57,7 @@ func (c *clientConsumers) isPaused() bool {
 }
 
 // admitAlone reports whether d can be sent now, as far as its isolation is concerned. It begins a
-// pause if d is a suspect. If it returns false, p is the next partition to be served.
+// pause if d is a suspect. If it returns false, p is served again when d may be sent.
 func (c *consumer) admitAlone(p *queues.Partition, d *partition.Delivery) bool {
 	g := consumersOf(c.client)
 	if g == nil {
@@ -64,13 +67,21 @@ func (c *consumer) admitAlone(p *queues.Partition, d *partition.Delivery) bool {
 	if x.awaited.p == p {
 		x.awaited = blockedConsumer{}
 	}
-	if d.Isolation == partition.NotIsolated || d.Isolation == partition.PreferAlone && x.hasTimedOut {
+	if x.hasLastAttempt && !g.hasLeases() { // its lease has expired, or was returned
+		x.hasLastAttempt = false
+	}
+	switch {
+	case d.Isolation == partition.NotIsolated:
+		return true
+	case x.hasLastAttempt:
+		c.retryAfter(heldSuspectDelay)
+		return false
+	case d.Isolation == partition.PreferAlone && x.hasTimedOut:
 		return true
 	}
 	pause, isAlone := &suspectPause{c.all, g}, !g.hasLeases()
-	if x.pause = pause; !isAlone || d.Isolation == partition.PreferAlone {
-		time.AfterFunc(maxSuspectPause, func() { c.all.b.Post(g.client, pause) }) // fires once
-	}
+	x.pause, x.hasLastAttempt = pause, isAlone && d.Isolation == partition.RequireAlone
+	time.AfterFunc(maxSuspectPause, func() { c.all.b.Post(g.client, pause) }) // fires once
 	if !isAlone {
 		x.awaited = blockedConsumer{c, p}
 		c.serveFirst(g, p)
