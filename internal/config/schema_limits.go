@@ -139,8 +139,8 @@ type Limits struct {
 
 	// How long the backlog of a shared subscription group outlives the group's last subscription.
 	// It keeps receiving messages meanwhile, so that a worker can restart with a new session. auto:
-	// it is deleted after a week, and only if disk space is short. 0: it is deleted at once, as in
-	// MQTT 5.0, section 4.8.2.
+	// it is deleted after a week, and only if it is full or disk space is short. 0: it is deleted
+	// at once, as in MQTT 5.0, section 4.8.2.
 	GroupBacklogExpiry time.Duration `yaml:"group_backlog_expiry" min:"0" max:"8760h" auto:"yes" reload:"yes"`
 
 	// Maximum size of the backlog of one shared subscription group, on disk. Above it, the oldest

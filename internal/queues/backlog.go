@@ -360,7 +360,7 @@ func (qs *Set) BacklogExpiry(name string) int64 {
 	case r == nil || r.AbandonedAt == 0:
 	case expiry != config.Auto:
 		return max(r.AbandonedAt, qs.startedAt) + expiry
-	case q != nil && q.Partitions()[0].mustGiveWay(qs.clock.Now()):
+	case q != nil && q.expiresUnattended(qs.clock.Now()):
 		return max(r.AbandonedAt+unattendedPeriod.Milliseconds(), qs.startedAt+resubscribeGrace.Milliseconds())
 	}
 	return 0

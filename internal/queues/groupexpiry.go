@@ -86,13 +86,17 @@ func (q *Queue) GroupExpiry(g *partition.GroupInfo) time.Duration {
 			return casualExpiry
 		}
 	}
-	// At its share, a queue rejects the messages of all groups, even if the disk has room.
-	now := q.set.clock.Now()
-	isAtShare := func(p *Partition) bool { return p.Share(now) == ShareReached }
-	if q.Partitions()[0].mustGiveWay(now) || slices.ContainsFunc(q.Partitions(), isAtShare) {
+	if q.expiresUnattended(q.set.clock.Now()) {
 		return unattendedPeriod
 	}
 	return 0
+}
+
+// expiresUnattended reports whether a backlog, or the queue's groups, end after unattendedPeriod
+// without a subscriber. At its share, a holder rejects publishers even if the disk has room.
+func (q *Queue) expiresUnattended(now int64) bool {
+	isAtShare := func(p *Partition) bool { return p.Share(now) == ShareReached }
+	return q.Partitions()[0].mustGiveWay(now) || slices.ContainsFunc(q.Partitions(), isAtShare)
 }
 
 // hasOtherGroup reports whether the queue has a consumer group other than the named one.

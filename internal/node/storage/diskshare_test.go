@@ -184,6 +184,25 @@ func TestDeadGroupGivesWayToAnotherReceiver(t *testing.T) {
 	}
 }
 
+// A backlog that nobody subscribes to must not reject its topics' publishers for ever.
+func TestAbandonedBacklogExpiresAtItsShare(t *testing.T) {
+	const group = "$share/gone/jobs"
+	r := nodetest.NewShareRig(t, nil)
+	c := nodetest.Join(t, r.Node, "worker", true)
+	c.Subscribe(group, 1)
+	c.Unsubscribe(group)
+	r.Publish("jobs")
+	all := r.Node.Internals().Store.Queues
+	r.WaitUntil("the backlog is abandoned", func() bool { return all.IsAbandoned(group) })
+	if all.BacklogExpiry(group) != 0 {
+		t.Fatal("the backlog expires although it has room")
+	}
+	fill(r, "jobs")
+	if all.BacklogExpiry(group) == 0 {
+		t.Error("the backlog never expires")
+	}
+}
+
 func TestHealthyGroupOfTheSameUserMayFallBehind(t *testing.T) {
 	r := nodetest.NewShareRig(t, nil)
 	r.Abandon("dead", "$share/dead/jobs")
