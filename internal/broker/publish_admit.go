@@ -45,13 +45,20 @@ func (p *Publication) admit(publisher *Client, capture QueueCapture) error {
 }
 
 // HasSubscribers reports whether a subscription on any node matches a topic name. A shared
-// subscription counts only if counts returns true for its group.
+// subscription counts only if counts returns true for its group. The QoS 0 subscription of an
+// offline session receives nothing, but only a standalone node can rule it out.
 func (w *Worker) HasSubscribers(name []byte, counts func(SharedGroupKey) bool) bool {
 	matches := &w.events.to
 	w.b.router.Match(name, matches)
 	defer matches.Reset()
-	return len(matches.Sets) > 0 ||
-		slices.ContainsFunc(matches.Groups, func(g *SharedGroup) bool { return counts(SharedGroupKey{g.Name, g.Filter}) }) ||
+	for _, set := range matches.Sets {
+		for s := range set.Each {
+			if s.QoS > 0 || owner(s).hasFlag(online) {
+				return true
+			}
+		}
+	}
+	return slices.ContainsFunc(matches.Groups, func(g *SharedGroup) bool { return counts(SharedGroupKey{g.Name, g.Filter}) }) ||
 		w.peers != nil && w.peers.HasSubscribers(name, counts)
 }
 

@@ -184,6 +184,20 @@ func TestDeadGroupGivesWayToAnotherReceiver(t *testing.T) {
 	}
 }
 
+// Acknowledged messages must not give way for a subscription that would receive nothing.
+func TestOfflineQoS0SubscriptionIsNoReceiver(t *testing.T) {
+	r := nodetest.NewShareRig(t, nil)
+	r.Abandon("dead", "$share/dead/jobs")
+	fill(r, "jobs")
+	viewer := nodetest.Join(t, r.Node, "viewer", true)
+	viewer.Subscribe("jobs", 0)
+	viewer.Leave()
+	if r.Publish("jobs") {
+		t.Error("the full backlog accepts a message")
+	}
+	expectNoDrops(r)
+}
+
 // A backlog that nobody subscribes to must not reject its topics' publishers for ever.
 func TestAbandonedBacklogExpiresAtItsShare(t *testing.T) {
 	const group = "$share/gone/jobs"
