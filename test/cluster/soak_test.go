@@ -16,6 +16,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/access/users"
 	"github.com/millrace-mq/millrace/test/support/database"
+	"github.com/millrace-mq/millrace/test/support/process"
 	"github.com/millrace-mq/millrace/test/support/tier"
 	"github.com/millrace-mq/millrace/tools/bench/chart"
 )
@@ -30,13 +31,14 @@ var (
 // looks like a leak.
 var soakSettings = []string{
 	"presence.enabled=true", "presence.expiry=5m", "history.max_age=5m", "limits.group_backlog_expiry=5m", "admin.pprof=true",
-	"queues.declared.jobs.partitions=3", "queues.declared.jobs.lease=10s", "queues.read_cache=1MiB",
+	"queues.declared.jobs.partitions=3", "queues.declared.jobs.lease=10s", "queues.declared.audit.partitions=1", "queues.read_cache=1MiB",
 	"connectors.db.keep_written=5m", "connectors.db.timeout=2s",
 	"connectors.db.out={from: $tenants/+/telemetry/+, to: readings, columns: {id: id, n: payload.n}}",
 }
 
-// Under mixed load and faults, no acknowledged message is lost and no resource leaks. That includes
-// disk space, although one member of a persistent group never acknowledges its messages.
+// Under mixed load, bursts of overload and faults, no acknowledged message is lost and no resource
+// leaks, on the nodes or on their standby. That includes disk space, although one member of a
+// persistent group never acknowledges its messages, and another consumer is dead until the end.
 // `make test-long NAME=soak` runs this test for 90 minutes.
 func TestSoak(t *testing.T) {
 	tier.SkipInGate(t, "runs for at least a minute")
@@ -47,20 +49,26 @@ func TestSoak(t *testing.T) {
 		fmt.Sprintf("username,tenant,password_hash\nbackend,*,%s\nacme,acme,%[1]s\nglobex,globex,%[1]s\n", users.HashSecret([]byte(soakPassword))))
 	c.awaitUsers("", 3)
 	c.settle("jobs", 3)
+	standby, standbyAdmin := c.addStandby(t, "west")
 
-	s := &soak{nodes: c, db: db, load: startSoakLoad(t, c), began: time.Now(), series: map[string]*[3][]chart.Point{}}
+	s := &soak{nodes: c, db: db, standby: standby, load: startSoakLoad(t, c), began: time.Now(), series: map[string][][]chart.Point{}}
+	s.processes, s.admins = append(slices.Clone(c.list), standby), append(slices.Clone(c.admin), standbyAdmin)
 	interval := max(*soakDuration/180, 5*time.Second)
 	for n := 1; time.Since(s.began) < *soakDuration && !t.Failed(); n++ {
-		hasFault := n%6 == 3
-		if hasFault {
+		hasFault, hasBurst := n%6 == 3, n%6 == 5
+		switch {
+		case hasFault:
 			s.load.checkProgress(t)
+			c.awaitStandby(t, time.Now())
 			s.injectFault(n / 6)
-		} else {
+		case hasBurst:
+			s.load.flood(interval / 3)
+		default:
 			c.callAPI(within(t), n%3, http.MethodPost, "/api/v1/reload", "")
 			c.callAPI(within(t), n%3, http.MethodGet, "/api/v1/history/messages?filter=%24tenants/acme/command/1", "")
 		}
 		time.Sleep(time.Until(s.began.Add(time.Duration(n) * interval)))
-		s.sample(hasFault)
+		s.sample(hasFault || hasBurst)
 	}
 	if *soakPlot != "" {
 		s.plot(*soakPlot)
@@ -69,25 +77,32 @@ func TestSoak(t *testing.T) {
 		s.checkGrowth()
 	}
 	s.load.finish(t, db)
+	c.awaitStandby(t, time.Now())
 }
 
 // soak is one run of TestSoak.
 type soak struct {
 	*nodes
-	db    *database.Postgres
-	load  *soakLoad
-	began time.Time
+	db      *database.Postgres
+	load    *soakLoad
+	began   time.Time
+	standby *process.Node
+	// processes and their admin addresses are those of the nodes, followed by the standby's.
+	processes []*process.Node
+	admins    []string
 
 	// The X of each point is in minutes.
-	series       map[string]*[3][]chart.Point // by title in soakGauges, and by node
+	series       map[string][][]chart.Point // by title in soakGauges, and by process
 	p99, longest []chart.Point
 }
 
-// soakGauge is a measurement of each node.
+// soakGauge is a measurement of each process. The standby has no metric of Millrace's own.
 type soakGauge struct {
 	title, metric string // an empty metric stands for the size of the data directory
 	unit          float64
 }
+
+var soakNames = []string{"node 1", "node 2", "node 3", "standby"}
 
 var soakGauges = []soakGauge{
 	{"Resident memory, MiB", "process_resident_memory_bytes", 1 << 20},
@@ -97,12 +112,12 @@ var soakGauges = []soakGauge{
 	{"Data directory, MiB", "", 1 << 20},
 }
 
-// injectFault applies each kind of fault in turn, and repairs it. The first node is never
-// restarted, because a restart would hide its leaks.
+// injectFault applies each kind of fault in turn, and repairs it. The first node and the standby
+// are never restarted, because a restart would hide their leaks.
 func (s *soak) injectFault(n int) {
 	const outage = 8 * time.Second // long enough for a node to be declared down
-	victim := 1 + n/5%2
-	switch n % 5 {
+	victim := 1 + n/6%2
+	switch n % 6 {
 	case 0:
 		s.kill(victim)
 		time.Sleep(outage)
@@ -111,12 +126,12 @@ func (s *soak) injectFault(n int) {
 		s.set(victim, "")
 		s.list[victim].Stop()
 		s.up(victim)
-	case 2, 3:
-		paused := s.list[victim*(n%5-2)]
+	case 2, 3, 4:
+		paused := []*process.Node{s.list[0], s.list[victim], s.standby}[n%6-2]
 		paused.Pause()
 		time.Sleep(outage)
 		paused.Resume()
-	case 4:
+	case 5:
 		s.db.Kill()
 		time.Sleep(outage)
 		s.db.Start()
@@ -124,50 +139,53 @@ func (s *soak) injectFault(n int) {
 }
 
 // sample ends an interval.
-func (s *soak) sample(hasFault bool) {
+func (s *soak) sample(isDisturbed bool) {
 	minute := time.Since(s.began).Minutes()
-	progress := fmt.Sprintf("minute %.1f: fault %t", minute, hasFault)
+	progress := fmt.Sprintf("minute %.1f: fault or burst %t", minute, isDisturbed)
 	if waits := s.load.takeWaits(); len(waits) > 0 {
 		p99, longest := waits[len(waits)*99/100], waits[len(waits)-1]
-		if s.longest = append(s.longest, chart.Point{X: minute, Y: longest.Seconds()}); !hasFault {
+		if s.longest = append(s.longest, chart.Point{X: minute, Y: longest.Seconds()}); !isDisturbed {
 			s.p99 = append(s.p99, chart.Point{X: minute, Y: p99.Seconds() * 1000})
 		}
 		progress += fmt.Sprintf(", p99 %v, longest %v", p99.Round(time.Millisecond), longest.Round(time.Millisecond))
 	}
-	for i := range s.list {
-		s.list[i].Alive()
-		progress += fmt.Sprintf("; n%d", i+1)
-		for title, value := range s.readGauges(i) {
-			if s.series[title] == nil {
-				s.series[title] = new([3][]chart.Point)
-			}
-			s.series[title][i] = append(s.series[title][i], chart.Point{X: minute, Y: value})
-		}
+	for i, p := range s.processes {
+		p.Alive()
+		progress += "; " + soakNames[i]
+		values := s.readGauges(i)
 		for _, g := range soakGauges {
-			points := s.series[g.title][i]
-			progress += fmt.Sprintf(" %.0f", points[len(points)-1].Y)
+			if value, ok := values[g.title]; ok {
+				if len(s.series[g.title]) == i {
+					s.series[g.title] = append(s.series[g.title], nil)
+				}
+				s.series[g.title][i] = append(s.series[g.title][i], chart.Point{X: minute, Y: value})
+				progress += fmt.Sprintf(" %.0f", value)
+			}
 		}
 	}
 	s.t.Log(progress)
 }
 
-// readGauges returns the values of soakGauges for a node, by title.
-func (s *soak) readGauges(node int) map[string]float64 {
+// readGauges returns the values of soakGauges for a process, by title.
+func (s *soak) readGauges(i int) map[string]float64 {
 	ctx, cancel := context.WithTimeout(s.t.Context(), testTimeout)
 	defer cancel()
-	_, metrics, err := request(ctx, http.MethodGet, "http://"+s.admin[node]+"/metrics", "")
+	_, metrics, err := request(ctx, http.MethodGet, "http://"+s.admins[i]+"/metrics", "")
 	values := map[string]float64{}
 	for _, g := range soakGauges {
+		if s.processes[i] == s.standby && strings.HasPrefix(g.metric, "millrace_") {
+			continue
+		}
 		var value float64
 		if g.metric == "" {
-			value = float64(directorySize(s.list[node].Dir))
+			value = float64(directorySize(s.processes[i].Dir))
 		} else if err == nil {
 			_, rest, _ := strings.Cut(string(metrics), "\n"+g.metric+" ")
 			text, _, _ := strings.Cut(rest, "\n")
 			value, err = strconv.ParseFloat(text, 64)
 		}
 		if err != nil {
-			s.t.Fatalf("node %d: %s: %v", node+1, g.title, err)
+			s.t.Fatalf("%s: %s: %v", soakNames[i], g.title, err)
 		}
 		values[g.title] = value / g.unit
 	}
@@ -204,9 +222,9 @@ func (s *soak) checkGrowth() {
 		}
 		for i, points := range s.series[g.title] {
 			middle, last := third(points, 1), third(points, 2)
-			s.t.Logf("node %d: %s: %.0f in the middle third, %.0f in the last", i+1, g.title, middle, last)
+			s.t.Logf("%s: %s: %.0f in the middle third, %.0f in the last", soakNames[i], g.title, middle, last)
 			if last > 1.1*middle {
-				s.t.Errorf("node %d: %s: grew by more than 10%%", i+1, g.title)
+				s.t.Errorf("%s: %s: grew by more than 10%%", soakNames[i], g.title)
 			}
 		}
 	}
@@ -215,7 +233,7 @@ func (s *soak) checkGrowth() {
 // checkDiskUse compares the largest data directory of the last third with that of the time before.
 // Medians would not do. The log adapts its segment size to the write rate, so a node's directory
 // alternates between two sizes, and can stay at either for much of a third.
-func (s *soak) checkDiskUse(byNode *[3][]chart.Point) {
+func (s *soak) checkDiskUse(byNode [][]chart.Point) {
 	var earlier, last float64
 	for _, points := range byNode {
 		for i, p := range points {
@@ -237,12 +255,12 @@ func (s *soak) plot(file string) {
 	for _, g := range soakGauges {
 		p := &chart.Plot{Title: g.title, X: "minutes"}
 		for i, points := range s.series[g.title] {
-			p.Lines = append(p.Lines, chart.Line{Name: fmt.Sprint("node ", i+1), Points: points})
+			p.Lines = append(p.Lines, chart.Line{Name: soakNames[i], Points: points})
 		}
 		plots = append(plots, p)
 	}
 	plots = append(plots,
-		&chart.Plot{Title: "Time to the acknowledgement in intervals without a fault, ms", X: "minutes", Lines: []chart.Line{{Name: "p99", Points: s.p99}}},
+		&chart.Plot{Title: "Time to the acknowledgement in intervals without a fault or burst, ms", X: "minutes", Lines: []chart.Line{{Name: "p99", Points: s.p99}}},
 		&chart.Plot{Title: "Time to the acknowledgement, including reconnects, s", X: "minutes", Lines: []chart.Line{{Name: "maximum", Points: s.longest}}})
 	if err := os.WriteFile(file, []byte(chart.Grid(plots...)), 0o644); err != nil {
 		s.t.Error(err)

@@ -93,6 +93,7 @@ func (l *ledger) tally() (acked int, missing []int) {
 type soakLoad struct {
 	nodes                              *nodes
 	commands, jobs, readings, invoices ledger
+	audits, bursts                     ledger          // for the dead consumer, and from flood
 	receiving, publishing              context.Context // publishing ends first
 	stopPublishing                     func()
 
@@ -119,6 +120,12 @@ func startSoakLoad(t *testing.T, c *nodes) *soakLoad {
 		subscribing.Add(1)
 		run(func(r *rand.Rand) { l.runMember(r, id, sync.OnceFunc(subscribing.Done)) })
 	}
+	for _, id := range []string{"ingest-a", "ingest-b"} {
+		subscribing.Add(1)
+		run(func(r *rand.Rand) { l.runIngester(r, id, sync.OnceFunc(subscribing.Done)) })
+	}
+	subscribing.Add(1)
+	run(func(r *rand.Rand) { l.runDeadConsumer(r, sync.OnceFunc(subscribing.Done)) })
 	subscribing.Wait()
 	for i := range 5 {
 		run(l.runBackend)
@@ -189,7 +196,7 @@ func commandTopic(device int) string {
 	return fmt.Sprintf("$tenants/%s/command/%d", soakTenants[device%len(soakTenants)], device/len(soakTenants))
 }
 
-// runBackend sends up to 20 messages per second: commands for random devices, jobs and invoices.
+// runBackend sends up to 20 messages per second: commands for devices, jobs, invoices and audits.
 func (l *soakLoad) runBackend(r *rand.Rand) {
 	for since := time.Now(); ; {
 		c := l.connect(l.publishing, r, "backend", client.Options{CleanStart: true})
@@ -202,6 +209,8 @@ func (l *soakLoad) runBackend(r *rand.Rand) {
 				to, topic, note = &l.commands, commandTopic(i), r.IntN(maxCommandNote)
 			} else if r.IntN(5) == 0 { // large, so that a backlog that keeps its log would show
 				to, topic, note = &l.invoices, "invoices", r.IntN(maxCommandNote)
+			} else if r.IntN(10) == 0 {
+				to, topic = &l.audits, auditTopic
 			}
 			if to.publish(l.publishing, c, topic, note) != nil {
 				break
@@ -290,7 +299,7 @@ func (l *soakLoad) runVisitors(r *rand.Rand, stream int) {
 }
 
 func (l *soakLoad) ledgers() map[string]*ledger {
-	return map[string]*ledger{"commands": &l.commands, "jobs": &l.jobs, "readings": &l.readings, "invoices": &l.invoices}
+	return map[string]*ledger{"commands": &l.commands, "jobs": &l.jobs, "readings": &l.readings, "invoices": &l.invoices, "audits": &l.audits, "bursts": &l.bursts}
 }
 
 // checkProgress fails the test if a workload had no acknowledgement since the last call, or if the
@@ -298,7 +307,8 @@ func (l *soakLoad) ledgers() map[string]*ledger {
 func (l *soakLoad) checkProgress(t *testing.T) {
 	for name, of := range l.ledgers() {
 		acked, _ := of.tally()
-		if acked == of.ackedAtCheck {
+		isBeforeFirstBurst := of == &l.bursts && acked == 0
+		if acked == of.ackedAtCheck && !isBeforeFirstBurst {
 			t.Errorf("no %s were acknowledged since the last fault", name)
 		}
 		of.ackedAtCheck = acked
@@ -332,9 +342,8 @@ func (l *soakLoad) finish(t *testing.T, db *database.Postgres) {
 	}
 	// A node resends an unacknowledged QoS 1 message when its publisher's session moves.
 	t.Logf("%s readings were queued twice, which QoS 1 allows", db.Query("SELECT count(*) - count(DISTINCT n) FROM readings"))
-	commands, _ := l.commands.tally()
-	jobs, _ := l.jobs.tally()
-	readings, _ := l.readings.tally()
-	invoices, _ := l.invoices.tally()
-	t.Logf("acknowledged and delivered: %d commands, %d jobs, %d readings and %d invoices", commands, jobs, readings, invoices)
+	for name, of := range l.ledgers() {
+		acked, _ := of.tally()
+		t.Logf("acknowledged and delivered: %d %s", acked, name)
+	}
 }
