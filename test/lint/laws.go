@@ -71,7 +71,6 @@ var forTests = map[string]string{
 	"protocol/message.Message.Kept": "tests of packages that store messages check the ownership of the bytes",
 	"node/metrics.WriteReference":   "a test generates docs/reference/metrics.md",
 	"node/metrics.metric.check":     "a test validates the struct tags of the metrics",
-	"node.Node.Internals":           "the tests of each component reach it in a whole node",
 	"cluster/replog":                "test transports call it to connect the hosts of several nodes",
 	"store/wal.Log.HasWaiters":      "single-threaded tests check whether a caller is waiting for the log",
 }

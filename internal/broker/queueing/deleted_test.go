@@ -85,7 +85,8 @@ func TestRecreatedQueueKeepsMessagesForOfflineGroups(t *testing.T) {
 		c.Leave()
 	}
 	nodetest.DeleteQueue(t, n, "q")
-	nodetest.Join(t, n, "abandoned", false).Ping() // ends the session while the queue does not exist
+	// This ends the session while the queue does not exist.
+	nodetest.Join(t, n, "abandoned", false).Ping()
 	for _, restarts := range []bool{false, true} {
 		if restarts {
 			if err := n.Stop(t.Context()); err != nil {

@@ -14,6 +14,7 @@ import (
 	"github.com/millrace-mq/millrace"
 	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
+	"github.com/millrace-mq/millrace/test/support/process"
 	"github.com/millrace-mq/millrace/test/support/wire"
 )
 
@@ -138,7 +139,7 @@ func WithRunningNode(t *testing.T, cfg *millrace.Config, do func(r *Admin, n *mi
 // allow only topic a.
 func LoginOutcome(r *Admin, user, password string) string {
 	r.T.Helper()
-	o := client.Options{URL: "mqtt://" + r.MQTT, Username: user}
+	o := client.Options{URL: process.URL(r.MQTT), Username: user}
 	if password != "" {
 		o.Password = []byte(password)
 	}

@@ -19,6 +19,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/test/support/faultydisk"
+	"github.com/millrace-mq/millrace/test/support/process"
 	"github.com/millrace-mq/millrace/test/support/wire"
 )
 
@@ -87,7 +88,7 @@ func (t *DiskRig) WaitUntil(what string, done func() bool) {
 
 func (t *DiskRig) Connect(id string, version mqtt.Version, clean bool) *client.Client {
 	t.Helper()
-	o := client.Options{URL: "mqtt://" + t.Node.Addr("mqtt").String(), ClientID: id, CleanStart: clean, Version: version, Timeout: 30 * time.Second}
+	o := client.Options{URL: process.URL(t.Node.Addr("mqtt").String()), ClientID: id, CleanStart: clean, Version: version, Timeout: 30 * time.Second}
 	if version == mqtt.V5 {
 		o.Properties.SessionExpiry, o.Properties.Has = 3600, o.Properties.Has.With(mqtt.PropSessionExpiry)
 	}
