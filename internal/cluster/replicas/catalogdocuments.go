@@ -94,5 +94,5 @@ func (con *Controller) writeInParts(ctx context.Context, w catalog.WriteConfigDo
 }
 
 // essentialDocuments can be written on a low disk. Operators need them to stop and delete whatever
-// has filled it.
-var essentialDocuments = []string{epochsDocument, catalog.HistoryDeletions, catalog.Bans, catalog.APIKeys, catalog.Users, catalog.Losses}
+// has filled it, and a restored node needs its lineage to start.
+var essentialDocuments = []string{epochsDocument, catalog.HistoryDeletions, catalog.Bans, catalog.APIKeys, catalog.Users, catalog.Losses, catalog.LineageDocument}
