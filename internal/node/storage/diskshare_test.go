@@ -198,7 +198,7 @@ func TestOfflineQoS0SubscriptionIsNoReceiver(t *testing.T) {
 	expectNoDrops(r)
 }
 
-// A backlog that nobody subscribes to must not reject its topics' publishers for ever.
+// A backlog without subscribers must not reject its topics' publishers indefinitely.
 func TestAbandonedBacklogExpiresAtItsShare(t *testing.T) {
 	const group = "$share/gone/jobs"
 	r := nodetest.NewShareRig(t, nil)
