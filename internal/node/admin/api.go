@@ -1,8 +1,9 @@
 package admin
 
 import (
-	"bytes"
 	"encoding/json"
+	"encoding/json/jsontext"
+	jsonv2 "encoding/json/v2"
 	"errors"
 	"io"
 	"net/http"
@@ -153,18 +154,16 @@ func encode(w io.Writer, v any) error {
 	return nil
 }
 
-// decode parses exactly one JSON value into v. It rejects unknown fields and trailing data.
+// strictJSON rejects input whose meaning would be a guess. Without it, the last of two equal fields
+// wins, and text that is not UTF-8 gets replacement characters.
+var strictJSON = jsonv2.JoinOptions(json.DefaultOptionsV1(),
+	jsonv2.RejectUnknownMembers(true), jsontext.AllowDuplicateNames(false), jsontext.AllowInvalidUTF8(false))
+
+// decode parses exactly one JSON value into v.
 func decode(b []byte, v any) error {
-	d := json.NewDecoder(bytes.NewReader(b))
-	d.DisallowUnknownFields()
-	err := d.Decode(v)
+	err := jsonv2.Unmarshal(b, v, strictJSON)
 	if err == nil {
-		_, err = d.Token()
-		if err == io.EOF {
-			return nil
-		} else if err == nil {
-			return Invalid("request body has extra data after the JSON value")
-		}
+		return nil
 	}
 	if kind, ok := errors.AsType[*json.UnmarshalTypeError](err); ok {
 		return Invalid("field %q has the wrong type: it cannot be a JSON %s", kind.Field, kind.Value)

@@ -124,6 +124,8 @@ func TestAdminAPIRejectsInvalidRequests(t *testing.T) {
 		{"POST", q, `{"name":"a","settings":{"lease":"-1s"}}`, 400, "lease"},
 		{"POST", q, `{"name":"a","settings":{"max_bytes":-1}}`, 400, "max_bytes"},
 		{"POST", q, `{"name":"a"} x`, 400, "body"},
+		{"POST", q, `{"name":"a","name":"b"}`, 400, "duplicate"},
+		{"POST", "/api/v1/messages", "{\"topic\":\"t\",\"payload\":\"20 \xb0C\"}", 400, "UTF-8"},
 		{"POST", q, ``, 400, "empty"},
 		{"POST", q, `{"name":"a","settings":{"capture":["` + long + `"]}}`, 413, "65536"},
 		{"POST", q, `{"name":"../x"}`, 400, "name"},
