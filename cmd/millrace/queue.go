@@ -112,9 +112,8 @@ func (a *adminCommand) callQueue(method, name, path string, in, out any) error {
 // queueError prefixes an admin API error with the queue name. For an unknown queue or consumer
 // group, it adds a hint.
 func (a *adminCommand) queueError(name string, err error) error {
-	var f *apiError
-	switch {
-	case !errors.As(err, &f) || f.Code == "":
+	switch f, ok := errors.AsType[*apiError](err); {
+	case !ok || f.Code == "":
 		return err
 	case f.Message == "no such queue":
 		if t := a.findQueueInTenants(name); t != "" {

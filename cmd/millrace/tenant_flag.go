@@ -92,12 +92,11 @@ func (a *adminCommand) localText(text string) string {
 
 // checkTenantExists returns an error if --tenant names no tenant. Call it when a result is empty.
 func (a *adminCommand) checkTenantExists() error {
-	var f *apiError
 	if a.tenant == "" {
 		return nil
 	}
 	err := a.call(a.ctx, http.MethodGet, adminapi.PathOf(tenantsPath, string(a.tenant)), nil, nil)
-	if errors.As(err, &f) && f.Code == "not_found" {
+	if f, ok := errors.AsType[*apiError](err); ok && f.Code == "not_found" {
 		return err
 	}
 	return nil

@@ -47,12 +47,11 @@ func (e *Explainer) explainAddress(address string) error {
 
 func (e *Explainer) explainClient(id, topic string) error {
 	var c adminapi.ClientDetail
-	var f *adminapi.Failure
 	if err := e.fetchConnections(id); err != nil {
 		return err
 	}
 	err := e.Get(adminapi.PathOf("/api/v1/clients", id), &c)
-	if errors.As(err, &f) && (f.Code == "not_found" || f.Code == "in_tenant") {
+	if f, ok := errors.AsType[*adminapi.Failure](err); ok && (f.Code == "not_found" || f.Code == "in_tenant") {
 		var page adminapi.Page[adminapi.Refusal]
 		if err := e.Get(e.onNode("/api/v1/refusals?client="+url.QueryEscape(id)), &page); err != nil {
 			return err

@@ -220,7 +220,7 @@ func (l *Log) handleReadError(err error) error {
 	if err == nil || l.IsRepairable(l.recordDamage(err)) {
 		return err
 	}
-	if e := (*CorruptError)(nil); errors.As(err, &e) && e.File != "" {
+	if e, ok := errors.AsType[*CorruptError](err); ok && e.File != "" {
 		s := segment{name: e.File}
 		_ = l.opt.FS.Remove(path.Join(l.opt.Dir, s.indexName())) // the index file may not exist
 	}

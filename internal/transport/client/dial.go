@@ -142,7 +142,7 @@ func connect(ctx context.Context, o Options) (*Client, error) {
 func DialSystem(ctx context.Context, network, address string) (net.Conn, error) {
 	conn, err := new(net.Dialer).DialContext(ctx, network, address)
 	port, local := strings.CutPrefix(address, "localhost:")
-	if unknown := new(net.DNSError); local && errors.As(err, &unknown) {
+	if _, isUnknown := errors.AsType[*net.DNSError](err); local && isUnknown {
 		return new(net.Dialer).DialContext(ctx, network, "127.0.0.1:"+port)
 	}
 	return conn, err
