@@ -29,7 +29,7 @@ all nodes of a cluster, which store only its hash. These commands require the ad
 
 func keyCreateCommand() *cobra.Command {
 	var q adminCommand
-	var role, tenant, user string
+	var role, tenant, user, prefix string
 	var groups []string
 	var lifetime time.Duration
 	var c *cobra.Command
@@ -44,7 +44,7 @@ nothing else. With the role provisioner, it only manages the users of its groups
 		if user != "" && !c.Flags().Changed("role") {
 			role = "user"
 		}
-		request := adminapi.NewAPIKey{Role: role, User: user, Groups: groups, Tenant: adminapi.TenantField(tenant), Duration: formatLifetime(c, lifetime)}
+		request := adminapi.NewAPIKey{Role: role, User: user, Groups: groups, Prefix: prefix, Tenant: adminapi.TenantField(tenant), Duration: formatLifetime(c, lifetime)}
 		var k adminapi.APIKey
 		if err := q.call(q.ctx, http.MethodPost, adminapi.PathOf(keysPath, args[0]), request, &k); err != nil {
 			return err
@@ -57,6 +57,7 @@ nothing else. With the role provisioner, it only manages the users of its groups
 	c.Flags().StringVar(&role, "role", "viewer", "the key's `role`: viewer, operator, admin, user or provisioner")
 	c.Flags().StringVar(&user, "user", "", "act as the user with this `name`; implies --role user")
 	c.Flags().StringArrayVar(&groups, "group", nil, "a `group` whose users a provisioner manages (repeatable)")
+	c.Flags().StringVar(&prefix, "user-prefix", "", "the `prefix` of a provisioner's usernames; required if clients also log in with tokens, certificates or an external service")
 	c.Flags().StringVar(&tenant, "tenant", "", "limit the key to the clients, topics and queues of this `tenant`")
 	durationVar(c.Flags(), &lifetime, "for", "", 0, "let the key expire after this duration (default: never)")
 	return c

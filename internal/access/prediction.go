@@ -43,18 +43,24 @@ func (aut *Authenticator) PredictIdentity(ctx context.Context, clientID, user st
 	return p, err
 }
 
+// HasExternalUsers reports whether clients can log in with names that are no built-in users.
+func (aut *Authenticator) HasExternalUsers() bool { return aut.current.Load().hasExternalUsers() }
+
+func (m *loginMethods) hasExternalUsers() bool {
+	return m.o.External || slices.ContainsFunc(m.methods, func(one loginMethod) bool {
+		_, isLast := one.(unknownUserAuth)
+		return !isLast && one.method() != ByPassword
+	})
+}
+
 // PredictRefusal returns the error that refuses a client whatever its credentials, or nil. user is
 // "" for an anonymous client. isCertain is false if other methods than the built-in users decide.
 func (aut *Authenticator) PredictRefusal(user string, from netip.Addr) (isCertain bool, refusal error) {
 	w := aut.current.Load()
-	hasOtherMethod := slices.ContainsFunc(w.methods, func(m loginMethod) bool {
-		_, isLast := m.(unknownUserAuth)
-		return !isLast && m.method() != ByPassword
-	})
 	switch {
 	case user != "" && aut.passwords.users.Load().Find(user) != nil:
 		return true, nil
-	case hasOtherMethod || w.o.External:
+	case w.hasExternalUsers():
 		return false, nil
 	case user != "" && len(w.methods) > 0:
 		return true, fmt.Errorf("there is no user %s", user)

@@ -36,13 +36,13 @@ func (o *Options) applyKey(c *caller, k *adminauth.StoredKey) (err error) {
 		}
 		c.role = adminauth.Operator
 	case provisionerRole:
-		c.role, c.provisioner = adminauth.Admin, &adminauth.ProvisionerScope{Groups: k.Groups, Tenant: k.Tenant}
+		c.role, c.provisioner = adminauth.Admin, &adminauth.ProvisionerScope{Groups: k.Groups, Tenant: k.Tenant, Prefix: k.Prefix}
 	}
 	return nil
 }
 
 func (a *api) describeKey(k *adminauth.StoredKey) adminapi.APIKey {
-	return adminapi.APIKey{Name: k.Name, Role: k.Role, User: k.User, Groups: k.Groups, Tenant: string(k.Tenant), By: k.By, Created: a.date(k.Created), Expires: a.optionalDate(k.Expires)}
+	return adminapi.APIKey{Name: k.Name, Role: k.Role, User: k.User, Groups: k.Groups, Prefix: k.Prefix, Tenant: string(k.Tenant), By: k.By, Created: a.date(k.Created), Expires: a.optionalDate(k.Expires)}
 }
 
 func (a *api) listKeys(_ context.Context, in *Paging) (adminapi.Page[adminapi.APIKey], error) {
@@ -61,7 +61,7 @@ func (a *api) createKey(ctx context.Context, in *struct {
 }) (out adminapi.APIKey, err error) {
 	c := callerFromContext(ctx)
 	token, hash := adminauth.NewKeyToken()
-	k := adminauth.StoredKey{Name: in.Key, Role: in.Body.Role, User: in.Body.User, Groups: in.Body.Groups, Hash: hash, By: c.displayName(), Created: a.Clock.Now()}
+	k := adminauth.StoredKey{Name: in.Key, Role: in.Body.Role, User: in.Body.User, Groups: in.Body.Groups, Prefix: in.Body.Prefix, Hash: hash, By: c.displayName(), Created: a.Clock.Now()}
 	if !keyName.MatchString(k.Name) {
 		return out, Invalid("invalid key name %q: use 1 to 64 characters from A-Z a-z 0-9 . _ -, starting with a letter or digit", k.Name)
 	}

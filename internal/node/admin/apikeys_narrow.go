@@ -70,8 +70,8 @@ func (a *api) checkKeyScope(creator *caller, k *adminauth.StoredKey) error {
 		return Invalid(`invalid field "role": %q is not viewer, operator, admin, user or provisioner`, k.Role)
 	case (k.Role == userRole) != (k.User != ""):
 		return Invalid(`the role "user" and the field "user" require each other`)
-	case k.Role != provisionerRole && len(k.Groups) > 0:
-		return Invalid(`the field "groups" requires the role "provisioner"`)
+	case k.Role != provisionerRole && (len(k.Groups) > 0 || k.Prefix != ""):
+		return Invalid(`the fields "groups" and "user_prefix" require the role "provisioner"`)
 	case !isNarrow:
 		return nil
 	case !a.Replicas.Allows(feature.Keep):
@@ -143,10 +143,8 @@ func (a *api) editUsers(ctx context.Context, names []string, change func(*users.
 	}
 	return a.EditUsers(ctx, func(f *users.File) error {
 		for _, name := range names {
-			if u := f.Find(name); u != nil && !scope.Has(u) {
-				return forbidden("the user %s is outside the groups or the tenant of this key", name)
-			} else if u == nil && a.Rules.NamesUser(name) { // the name alone would grant rights
-				return forbidden("the ACL rules name the user %s, so only an admin can create it; the rules must select this key's users by group", name)
+			if err := a.checkProvisioning(scope, name, f.Find(name)); err != nil {
+				return err
 			}
 		}
 		if err := change(f); err != nil {
@@ -160,4 +158,21 @@ func (a *api) editUsers(ctx context.Context, names []string, change func(*users.
 		}
 		return nil
 	})
+}
+
+// checkProvisioning returns a *Failure unless the key may change the user u. If u is nil, it must
+// be allowed to create that name, because a name alone can grant rights.
+func (a *api) checkProvisioning(scope *adminauth.ProvisionerScope, name string, u *users.User) error {
+	switch {
+	case !strings.HasPrefix(name, scope.Prefix):
+		return forbidden("the usernames of this key must begin with %s", scope.Prefix)
+	case u != nil && !scope.Has(u):
+		return forbidden("the user %s is outside the groups or the tenant of this key", name)
+	case u != nil:
+	case a.Rules.NamesUser(name):
+		return forbidden("the ACL rules name the user %s, so only an admin can create it; the rules must select this key's users by group", name)
+	case scope.Prefix == "" && a.Users.HasExternalUsers():
+		return forbidden("the name %s may belong to a token, a certificate or an external service; an admin must create this key with --user-prefix", name)
+	}
+	return nil
 }

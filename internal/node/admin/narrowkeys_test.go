@@ -163,10 +163,26 @@ func TestProvisionerStaysInItsScope(t *testing.T) {
 func TestProvisionerCannotClaimAPatternOfUsernames(t *testing.T) {
 	r := nodetest.NewRig(t, func(r *nodetest.Rig, c *config.Config) {
 		c.Access.Rules = r.Write("rules.yaml", `rules: [{users: "backend-*", allow: all}, {users: "*", allow: publish}, {users: "c-*", groups: chargers, allow: all}]`)
+		c.Access.CertificateUser = "none"
 	})
 	token := r.RequestToken(`POST keys/k {"role": "provisioner", "groups": ["chargers"]}`)
 	r.ExpectStatus(token, `PUT users/backend-2 {"password": "x", "groups": ["chargers"]}`, http.StatusForbidden)
 	r.ExpectStatus(token, `PUT users/c-2 {"password": "x", "groups": ["chargers"]}`, http.StatusOK)
+}
+
+// A built-in user would get the rights, the sessions and the place of a certificate's or a token's
+// user with the same name.
+func TestProvisionerCannotClaimAnExternalUsername(t *testing.T) {
+	r := nodetest.NewRigWithoutRules(t) // it accepts client certificates
+	const charger = ` {"password": "x", "groups": ["chargers"]}`
+	token := r.RequestToken(`POST keys/k {"role": "provisioner", "groups": ["chargers"]}`)
+	r.ExpectStatus(token, "PUT users/door"+charger, http.StatusForbidden)
+	r.ExpectStatus(token, "POST user-import?generate=true username,groups\ndoor,chargers", http.StatusForbidden)
+
+	token = r.RequestToken(`POST keys/prefixed {"role": "provisioner", "groups": ["chargers"], "user_prefix": "c-"}`)
+	r.ExpectStatus(token, "PUT users/door"+charger, http.StatusForbidden)
+	r.ExpectStatus(token, "PUT users/c-1"+charger, http.StatusOK)
+	r.ExpectStatus("", `POST keys/other {"role": "admin", "user_prefix": "c-"}`, http.StatusBadRequest)
 }
 
 func TestDenialDoesNotDisconnectAKey(t *testing.T) {

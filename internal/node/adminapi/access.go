@@ -128,6 +128,7 @@ type APIKey struct {
 	Role    string   `json:"role" enum:"viewer,operator,admin,user,provisioner"`
 	User    string   `json:"user,omitempty" doc:"User as whom the key acts."`
 	Groups  []string `json:"groups,omitempty" doc:"Groups whose users the key provisions."`
+	Prefix  string   `json:"user_prefix,omitempty" doc:"Prefix of the usernames that the key provisions."`
 	Tenant  string   `json:"tenant,omitempty" doc:"Tenant to which the key is limited."`
 	By      string   `json:"by" doc:"Caller who created the key."`
 	Created string   `json:"created" format:"date-time"`
@@ -140,6 +141,7 @@ type NewAPIKey struct {
 	Role     string      `json:"role" enum:"viewer,operator,admin,user,provisioner" doc:"A key with the role 'user' publishes and reads as a user does over MQTT. One with the role 'provisioner' only manages users."`
 	User     string      `json:"user,omitempty" doc:"For the role 'user': the built-in user as whom the key acts."`
 	Groups   []string    `json:"groups,omitempty" doc:"For the role 'provisioner': the groups that its users may have. Each of them must have at least one."`
+	Prefix   string      `json:"user_prefix,omitempty" doc:"For the role 'provisioner': the prefix of its usernames. Without one, the key cannot create users if clients also log in with tokens, certificates or an external service."`
 	Tenant   TenantField `json:"tenant,omitempty" doc:"Limit the key to this tenant, and to the operations that docs/security/tenants.md lists."`
 	Duration string      `json:"duration,omitempty" doc:"Lifetime of the key, such as 90d. Omit it for a key that does not expire."`
 }

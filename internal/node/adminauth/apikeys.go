@@ -26,8 +26,9 @@ type StoredKey struct {
 	Name   string    `json:"name"`
 	Role   string    `json:"role"`
 	Tenant tenant.ID `json:"tenant,omitempty"`
-	User   string    `json:"user,omitempty"`   // for userRole
-	Groups []string  `json:"groups,omitempty"` // for provisionerRole
+	User   string    `json:"user,omitempty"`        // for userRole
+	Groups []string  `json:"groups,omitempty"`      // for provisionerRole
+	Prefix string    `json:"user_prefix,omitempty"` // for provisionerRole
 	// Hash is the SHA-256 hash of the token. The token has 128 random bits, so the hash needs no
 	// salt.
 	Hash    string `json:"hash"`

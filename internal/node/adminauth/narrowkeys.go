@@ -3,6 +3,7 @@ package adminauth
 import (
 	"context"
 	"slices"
+	"strings"
 
 	"github.com/millrace-mq/millrace/internal/access/users"
 	"github.com/millrace-mq/millrace/internal/cluster/replicas"
@@ -39,6 +40,7 @@ func (u *UserKeys) RevokeOrphans(ctx context.Context, con *replicas.Controller, 
 type ProvisionerScope struct {
 	Groups []string
 	Tenant tenant.ID
+	Prefix string // of the usernames
 }
 
 // Has reports whether the key manages u. Under a key that names groups, a user without any group is
@@ -48,7 +50,8 @@ func (s *ProvisionerScope) Has(u *users.User) bool {
 		return true
 	}
 	hasOtherGroup := slices.ContainsFunc(u.Groups, func(g string) bool { return !slices.Contains(s.Groups, g) })
-	return !u.Superuser && u.Tenant == string(s.Tenant) && !hasOtherGroup && (len(u.Groups) > 0 || len(s.Groups) == 0)
+	isInGroups := !hasOtherGroup && (len(u.Groups) > 0 || len(s.Groups) == 0)
+	return isInGroups && !u.Superuser && u.Tenant == string(s.Tenant) && strings.HasPrefix(u.Name, s.Prefix)
 }
 
 // AddDefaults gives the rows of a batch the scope's tenant, if it lacks that column.

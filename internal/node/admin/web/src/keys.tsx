@@ -15,7 +15,7 @@ export function Keys() {
   const { data: me } = useData<Me>('me')
   const create = async (form: FormData) => {
     const groups = text(form, 'groups') ? text(form, 'groups').split(',').map((s) => s.trim()) : undefined
-    const scope = { role: text(form, 'role'), user: text(form, 'user') || undefined, groups, tenant: text(form, 'tenant') || undefined }
+    const scope = { role: text(form, 'role'), user: text(form, 'user') || undefined, groups, user_prefix: text(form, 'user_prefix') || undefined, tenant: text(form, 'tenant') || undefined }
     const key = await callApi<Key>('POST', pathOf('keys', text(form, 'name')), { ...scope, duration: text(form, 'duration') })
     setCreated((old) => [...old, key])
     return `API key ${key.name} created.`
@@ -43,7 +43,7 @@ export function Keys() {
           label="API keys" rows={data?.items} id={(k) => k.name} empty="No API keys."
           columns={[
             { head: 'Name', cell: (k) => k.name },
-            { head: 'Role', cell: (k) => [k.role, k.user, k.groups?.join(', '), k.tenant && `of ${k.tenant}`].filter(Boolean).join(' ') },
+            { head: 'Role', cell: (k) => [k.role, k.user, k.groups?.join(', '), k.user_prefix && `named ${k.user_prefix}*`, k.tenant && `of ${k.tenant}`].filter(Boolean).join(' ') },
             { head: 'Created', wide: true, cell: (k) => <><Time at={k.created} /> <small>by {k.by}</small></> },
             { head: 'Expires', cell: (k) => (k.expires ? <><span class="whole">{fullDate(new Date(k.expires))}</span> {Date.parse(k.expires) < Date.now() && <small class="mark bad">expired</small>}</> : 'never') },
             { head: 'Actions', cell: revoke },
@@ -61,6 +61,7 @@ function RoleFields() {
       <Field label="Role"><select name="role" onChange={(e) => setRole(e.currentTarget.value)}>{['viewer', 'operator', 'admin', 'user', 'provisioner'].map((role) => <option key={role}>{role}</option>)}</select></Field>
       {role === 'user' && <Field label="User" hint="The key publishes and reads with the permissions of this user."><Input name="user" required /></Field>}
       {role === 'provisioner' && <Field label="Groups" hint="The key manages only the users of these groups. Separate with commas."><Input name="groups" /></Field>}
+      {role === 'provisioner' && <Field label="Username prefix" hint="Required if clients also log in with tokens, certificates or an external service."><Input name="user_prefix" /></Field>}
     </>
   )
 }
