@@ -165,18 +165,18 @@ func (a *api) setAccount(ctx context.Context, in *struct {
 	OldPassword string `query:"old_password" enum:"revoke,keep_connections,keep" doc:"What becomes of a replaced password, as in user-import. The default for a new password is 'revoke'."`
 	Body        adminapi.AccountChange
 }) error {
-	defer a.beginUpdate()()
-	name, c := in.User, &in.Body
+	name, c, scope := in.User, &in.Body, callerFromContext(ctx).provisioner
 	if c.Tenant != nil && *c.Tenant == "" {
 		return adminapi.ErrEmptyTenant
 	}
-	if scope := callerFromContext(ctx).provisioner; scope != nil && scope.Tenant != "" {
+	if scope != nil && scope.Tenant != "" {
 		c.Tenant = cmp.Or(c.Tenant, new(string(scope.Tenant)))
 	}
 	var hash users.PasswordHash
 	what := users.KeepConnections
 	// Hashing is slow, so do it before locking the users. A script may repeat the current password.
-	if current := a.Users.CopyUsers().Find(name); c.Password != "" && current != nil && current.Hash.Verify([]byte(c.Password)) {
+	// The duration shows whether the password is right, so a key compares only those that it manages.
+	if current := a.Users.CopyUsers().Find(name); c.Password != "" && current != nil && scope.Has(current) && current.Hash.Verify([]byte(c.Password)) {
 		hash = current.Hash
 	} else if c.Password != "" {
 		hash, what = users.HashPassword([]byte(c.Password)), users.RevokeOld
@@ -185,6 +185,7 @@ func (a *api) setAccount(ctx context.Context, in *struct {
 	if err != nil {
 		return err
 	}
+	defer a.beginUpdate()()
 	return a.editUsers(ctx, []string{name}, func(f *users.File) error {
 		u := &users.User{Name: name, Hash: hash, Groups: c.Groups, Superuser: c.Superuser}
 		old := f.Find(name)

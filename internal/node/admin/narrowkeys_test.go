@@ -185,6 +185,17 @@ func TestProvisionerCannotClaimAnExternalUsername(t *testing.T) {
 	r.ExpectStatus("", `POST keys/other {"role": "admin", "user_prefix": "c-"}`, http.StatusBadRequest)
 }
 
+// slowestHash takes minutes to verify.
+const slowestHash = `"$argon2id$v=19$m=1048576,t=100,p=1$c2FsdHNhbHQ$c3Vtc3Vtc3Vtc3Vtc3Vtc3Vt"`
+
+// The time that a comparison takes would tell the key whether it has guessed the password.
+func TestProvisionerCannotTestOtherPasswords(t *testing.T) {
+	r := newRigWithAppRules(t)
+	r.ExpectStatus("", "POST user-import username,password_hash\nroot,"+slowestHash, http.StatusOK)
+	token := r.RequestToken(`POST keys/k {"role": "provisioner", "tenant": "a"}`)
+	r.ExpectStatus(token, `PUT users/root {"password": "guess"}`, http.StatusForbidden)
+}
+
 func TestDenialDoesNotDisconnectAKey(t *testing.T) {
 	r := nodetest.NewRig(t, func(r *nodetest.Rig, c *config.Config) {
 		c.Access.Rules, c.Access.Authorization.OnDenial = r.Write("rules.yaml", appRules), "disconnect"
