@@ -294,6 +294,18 @@ func (h PasswordHash) IsFast() bool {
 	return strings.HasPrefix(string(h), "$6$") || strings.HasPrefix(string(h), "$salted$")
 }
 
+// IsExpensive reports whether Verify takes more than about a second or 128 MiB. The defaults of
+// common frameworks cost less.
+func (h PasswordHash) IsExpensive() bool {
+	if h.isBcrypt() {
+		cost, _ := bcrypt.Cost([]byte(h)) // Check reports a malformed hash
+		return cost > 13
+	}
+	p, _ := h.parse()
+	isCostlyArgon := p.memory > 128<<10 || p.memory*p.passes > 512<<10
+	return isCostlyArgon || p.rounds > 2_000_000 || p.scryptCost*p.blockSize*int(p.lanes) > 1<<20
+}
+
 // Verify reports whether password matches the hash. Except for one round, it takes milliseconds of
 // CPU time. Argon2id and scrypt also allocate the amount of memory that the hash specifies.
 func (h PasswordHash) Verify(password []byte) bool {

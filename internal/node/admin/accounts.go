@@ -117,8 +117,8 @@ func (a *api) exportUsers(w http.ResponseWriter, _ *http.Request, in *UserFilter
 	_ = users.Export(w, a.findUsers(in, "")) // the client may have disconnected
 }
 
-// maxImportBytes limits the body of an import. A million exported users take about half of it.
-const maxImportBytes = 256 << 20
+// The limits of an import's body. A million exported users take about 128 MiB.
+const maxImportBytes, maxProvisionerImportBytes = 256 << 20, 4 << 20
 
 func (a *api) importUsers(w http.ResponseWriter, r *http.Request, in *struct {
 	Mode        string `query:"mode" enum:"create,update,upsert,remove" default:"create" doc:"What to do with each user. 'create' fails if the user exists. 'update' and 'remove' fail if it does not."`
@@ -129,11 +129,17 @@ func (a *api) importUsers(w http.ResponseWriter, r *http.Request, in *struct {
 	_ = http.NewResponseController(w).SetWriteDeadline(time.Time{})
 	ctx, o := r.Context(), users.ImportOptions{Mode: users.ImportMode(in.Mode), Generate: in.Generate, FastHash: in.FastHash}
 	var affected adminapi.AffectedConnections
-	b, err := users.ReadBatch(ctx, http.MaxBytesReader(w, r.Body, maxImportBytes), o)
+	scope, limit := callerFromContext(ctx).provisioner, int64(maxImportBytes)
+	if scope != nil {
+		limit = maxProvisionerImportBytes
+	}
+	b, err := users.ReadBatch(ctx, http.MaxBytesReader(w, r.Body, limit), o)
 	if err != nil {
 		err = Invalid("%v", err)
+	} else if i := slices.IndexFunc(b.Rows, func(row users.BatchRow) bool { return scope != nil && row.Hash.IsExpensive() }); i >= 0 {
+		err = forbidden("line %d: the hash would slow down other logins, so only an admin can import it", b.Rows[i].Line)
 	} else if b.OldPassword, err = a.adaptToLevel(users.OldPassword(in.OldPassword)); err == nil && len(b.Rows) > 0 {
-		callerFromContext(ctx).provisioner.AddDefaults(b)
+		scope.AddDefaults(b)
 		affected = a.countAffected(ctx, b)
 		names := make([]string, len(b.Rows))
 		for i := range b.Rows {

@@ -196,6 +196,20 @@ func TestProvisionerCannotTestOtherPasswords(t *testing.T) {
 	r.ExpectStatus(token, `PUT users/root {"password": "guess"}`, http.StatusForbidden)
 }
 
+// All tenants share the workers that verify passwords, and the memory.
+func TestProvisionerCannotImportExpensiveUsers(t *testing.T) {
+	r := newRigWithAppRules(t)
+	token := r.RequestToken(`POST keys/k {"role": "provisioner", "tenant": "a"}`)
+	const request = "POST user-import username,password_hash\nc1,"
+	for _, hash := range []string{slowestHash, "$2b$16$" + strings.Repeat("a", 53), `"$scrypt$ln=20,r=8,p=1$c2FsdA$c3Vtc3Vtc3Vtc3Vtc3Vtc3Vt"`} {
+		r.ExpectStatus(token, request+hash, http.StatusForbidden)
+	}
+	r.ExpectStatus(token, request+"$2b$12$"+strings.Repeat("a", 53), http.StatusOK)
+	if got := r.ExpectStatus(token, "POST user-import username\n"+strings.Repeat(",\n", 3<<20), http.StatusBadRequest); !strings.Contains(got, "too large") {
+		t.Error(got)
+	}
+}
+
 func TestDenialDoesNotDisconnectAKey(t *testing.T) {
 	r := nodetest.NewRig(t, func(r *nodetest.Rig, c *config.Config) {
 		c.Access.Rules, c.Access.Authorization.OnDenial = r.Write("rules.yaml", appRules), "disconnect"
