@@ -16,14 +16,21 @@ import (
 // sheetReader reads the rows of a user import, as spreadsheets and people write them.
 type sheetReader struct {
 	*csv.Reader
+	limited *io.LimitedReader // ends the input within a row that is too long
 	// isPadded is true if the header has spaces around its names. Only then are the values trimmed,
 	// because a password can begin or end with a space.
 	isPadded bool
 }
 
+// maxRowBytes bounds the memory for a row. It leaves room for the longest password.
+const maxRowBytes = 256 << 10
+
+var errRowTooLong = BatchError{"a row is longer than 256 KiB; check that the file is CSV, and that each quote is closed"}
+
 // newSheetReader takes the separator from the header, whose names contain none of the candidates.
 func newSheetReader(r io.Reader) (*sheetReader, error) {
-	in := bufio.NewReader(textfile.NewReader(r))
+	limited := &io.LimitedReader{R: textfile.NewReader(r), N: maxRowBytes}
+	in := bufio.NewReader(limited)
 	var start strings.Builder
 	var header string
 	for err := error(nil); strings.TrimSpace(header) == "" && err == nil; {
@@ -34,8 +41,10 @@ func newSheetReader(r io.Reader) (*sheetReader, error) {
 	}
 	if err := textfile.CheckLineBreaks("input", []byte(start.String())); err != nil {
 		return nil, BatchError{err.Error()}
+	} else if limited.N == 0 {
+		return nil, errRowTooLong
 	}
-	s := &sheetReader{Reader: csv.NewReader(io.MultiReader(strings.NewReader(start.String()), in))}
+	s := &sheetReader{limited: limited, Reader: csv.NewReader(io.MultiReader(strings.NewReader(start.String()), in))}
 	if i := strings.IndexAny(header, ",;\t"); i >= 0 {
 		s.Comma = rune(header[i])
 		s.isPadded = strings.Contains(header, header[i:i+1]+" ") || strings.Contains(header, " "+header[i:i+1])
@@ -49,8 +58,11 @@ func newSheetReader(r io.Reader) (*sheetReader, error) {
 // readRow returns the next row that is not blank.
 func (s *sheetReader) readRow() ([]string, error) {
 	for {
+		s.limited.N = maxRowBytes
 		fields, err := s.Read()
-		if err != nil {
+		if s.limited.N == 0 {
+			return nil, errRowTooLong
+		} else if err != nil {
 			return nil, err
 		}
 		for i := 0; s.isPadded && i < len(fields); i++ {

@@ -41,7 +41,9 @@ func TestImportErrorsNameTheCause(t *testing.T) {
 		"username,password\nanna,caf\xe9\n":       "line 2: column 2 is not valid UTF-8",
 		"username,\nanna,sesame\n":                "line 2: column 2 has a value, but no name",
 		"username;groups\nanna\n":                 "line 2: wrong number of fields",
-		"username\n" + strings.Repeat("x", 1<<20): "must not be longer than 1024 bytes",
+		"username\n" + strings.Repeat("x", 1<<17): "must not be longer than 1024 bytes",
+		"username\n" + strings.Repeat("x", 1<<20): "a row is longer than 256 KiB",
+		strings.Repeat(",", 1<<20):                "a row is longer than 256 KiB",
 	} {
 		err := importUsers(userFile(""), text, ImportOptions{Mode: ImportCreate, Generate: true})
 		if err == nil || !strings.Contains(err.Error(), want) || len(err.Error()) > 2000 {
