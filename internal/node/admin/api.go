@@ -157,13 +157,30 @@ func encode(w io.Writer, v any) error {
 // strictJSON rejects input whose meaning would be a guess. Without it, the last of two equal fields
 // wins, and text that is not UTF-8 gets replacement characters.
 var strictJSON = jsonv2.JoinOptions(json.DefaultOptionsV1(),
-	jsonv2.RejectUnknownMembers(true), jsontext.AllowDuplicateNames(false), jsontext.AllowInvalidUTF8(false))
+	jsonv2.RejectUnknownMembers(true), jsontext.AllowDuplicateNames(false), jsontext.AllowInvalidUTF8(false),
+	jsonv2.WithUnmarshalers(jsonv2.JoinUnmarshalers(limitList[adminapi.TopicMessage](), limitList[adminapi.User]())))
+
+// maxListItems limits the messages of a batch, and the user properties of a message.
+const maxListItems = 1000
+
+var errListTooLong = Invalid("a request can have at most %d messages, each with at most %[1]d user properties", maxListItems)
+
+// limitList stops decoding a list of T at its limit, because an empty item takes many times more
+// memory than its JSON.
+func limitList[T any]() *jsonv2.Unmarshalers {
+	return jsonv2.UnmarshalFromFunc(func(d *jsontext.Decoder, _ *T) error {
+		if kind, length := d.StackIndex(d.StackDepth()); kind == jsontext.KindBeginArray && length >= maxListItems {
+			return errListTooLong
+		}
+		return errors.ErrUnsupported // continues with the default decoding
+	})
+}
 
 // decode parses exactly one JSON value into v.
 func decode(b []byte, v any) error {
 	err := jsonv2.Unmarshal(b, v, strictJSON)
-	if err == nil {
-		return nil
+	if err == nil || errors.Is(err, errListTooLong) {
+		return err
 	}
 	if kind, ok := errors.AsType[*json.UnmarshalTypeError](err); ok {
 		return Invalid("field %q has the wrong type: it cannot be a JSON %s", kind.Field, kind.Value)

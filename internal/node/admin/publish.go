@@ -16,8 +16,6 @@ import (
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-const maxBatchMessages = 1000
-
 func (a *api) registerPublishEndpoints() {
 	registerJSON(a, endpoint{request: "POST " + prefix + "messages", noBarrier: true, role: adminauth.Operator, summary: "Publish a message to a topic, and report whether it has a receiver", maxBodyBytes: maxLargeBody}, a.publishToTopic)
 	registerJSON(a, endpoint{request: "POST " + prefix + "message-batches", noBarrier: true, role: adminauth.Operator, summary: "Publish up to 1,000 messages in order, and report the outcome of each", maxBodyBytes: maxLargeBody}, a.publishBatch)
@@ -52,8 +50,8 @@ func (a *api) publishToTopic(ctx context.Context, in *struct{ Body adminapi.Topi
 // rest.
 func (a *api) publishBatch(ctx context.Context, in *struct{ Body adminapi.MessageBatch }) (out adminapi.BatchResult, err error) {
 	who, all := callerFromContext(ctx), in.Body.Messages
-	if len(all) == 0 || len(all) > maxBatchMessages {
-		return out, Invalid(`field "messages" must have 1 to %d messages, not %d`, maxBatchMessages, len(all))
+	if len(all) == 0 {
+		return out, Invalid(`field "messages" must have 1 to %d messages`, maxListItems)
 	}
 	who.addAuditField("messages", len(all))
 	out.Results = make([]adminapi.MessageOutcome, len(all))

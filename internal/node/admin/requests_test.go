@@ -195,6 +195,7 @@ func TestBatchReportsEachOutcome(t *testing.T) {
 		return `POST message-batches {"messages": [` + strings.Repeat(`{"topic": "commands/d"},`, n-1) + `{"topic": "commands/d"}]}`
 	}
 	r.ExpectStatus("", batch(1001), http.StatusBadRequest)
+	r.ExpectStatus("", `POST messages {"topic": "t", "properties": {"user": [`+strings.Repeat("{},", 1000)+"{}]}}", http.StatusBadRequest)
 	if got := r.ExpectStatus("", batch(1000), http.StatusOK); strings.Count(got, "stored") != 1000 {
 		t.Errorf("got %.200s", got)
 	}
