@@ -371,6 +371,12 @@ func (ac *AccessControl) ChargeTenant(t tenant.ID, size int) bool {
 	return ac.b.o.Quotas.ChargeTenant(t, size, ac.b.awake(), true)
 }
 
+// IsTooLargeForTenant reports whether a message of size bytes exceeds the quota of a tenant.
+func (ac *AccessControl) IsTooLargeForTenant(t tenant.ID, size int) bool {
+	q := ac.b.o.Quotas.TrafficOf(t)
+	return q != nil && q.MaxTenantMessageSize > 0 && size > q.MaxTenantMessageSize
+}
+
 // QuotaUsage returns the current usage of the quotas, in no particular order.
 func (ac *AccessControl) QuotaUsage() []quota.AccountUsage { return ac.b.o.Quotas.Usage(ac.b.awake()) }
 

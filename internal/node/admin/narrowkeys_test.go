@@ -210,6 +210,16 @@ func TestProvisionerCannotImportExpensiveUsers(t *testing.T) {
 	}
 }
 
+func TestTenantKeyObeysMessageSizeQuota(t *testing.T) {
+	r := nodetest.NewTenantRig(t, func(c *config.Config) {
+		c.Quotas = map[string]config.Quota{"each": {Tenants: []string{"*"}, Tenant: config.TenantQuota{MaxMessageSize: 1024}}}
+	})
+	token := r.RequestToken(`POST keys/k {"role": "operator", "tenant": "a"}`)
+	for size, status := range map[int]int{900: http.StatusOK, 1100: http.StatusRequestEntityTooLarge} {
+		r.ExpectStatus(token, `POST messages {"topic": "$tenants/a/t", "payload": "`+strings.Repeat("x", size)+`"}`, status)
+	}
+}
+
 func TestDenialDoesNotDisconnectAKey(t *testing.T) {
 	r := nodetest.NewRig(t, func(r *nodetest.Rig, c *config.Config) {
 		c.Access.Rules, c.Access.Authorization.OnDenial = r.Write("rules.yaml", appRules), "disconnect"

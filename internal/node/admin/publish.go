@@ -79,6 +79,8 @@ func (a *api) gatewayCaller(who *caller) gateway.Caller {
 
 var errTenantTooFast = &adminapi.Failure{Message: "the tenant exceeds its message_rate or byte_rate; retry in a second", Code: "quota", Status: http.StatusTooManyRequests}
 
+var errTooLargeForTenant = &adminapi.Failure{Message: "the message exceeds the tenant's max_message_size", Code: "too_large", Status: http.StatusRequestEntityTooLarge}
+
 // admitMessage converts m to a packet, and applies the limits of a tenant's key. The broker itself
 // applies those of a user.
 func (a *api) admitMessage(who *caller, m *adminapi.TopicMessage) (*mqtt.Publish, error) {
@@ -91,13 +93,16 @@ func (a *api) admitMessage(who *caller, m *adminapi.TopicMessage) (*mqtt.Publish
 	}
 	t, response := who.tenant, p.Properties.ResponseTopic
 	watch, isWatched := delivery.FindRequest(p.Properties.User)
+	size := len(p.Topic) + len(p.Properties.AppendForward(nil)) + len(p.Payload)
 	switch {
 	case t == "":
 	case !ownsTopics(t, m.Topic) || len(response) > 0 && !ownsTopics(t, string(response)):
 		return nil, errOutsideTenant(t, "the topic and the response topic", t.Qualify(""))
 	case isWatched && !ownsName(t, "client", watch.Client):
 		return nil, errOutsideTenant(t, "the client ID", t.Qualify(""))
-	case !a.Broker.Access.ChargeTenant(t, len(p.Topic)+len(p.Properties.AppendForward(nil))+len(p.Payload)):
+	case a.Broker.Access.IsTooLargeForTenant(t, size):
+		return nil, errTooLargeForTenant
+	case !a.Broker.Access.ChargeTenant(t, size):
 		return nil, errTenantTooFast
 	}
 	return p, nil
