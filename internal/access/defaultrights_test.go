@@ -3,6 +3,8 @@ package access_test
 import (
 	"net/http"
 	"net/url"
+	"os"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -14,7 +16,21 @@ import (
 )
 
 func TestDefaultRights(t *testing.T) {
-	r := nodetest.NewRigWithoutRules(t)
+	t.Run("without rules", func(t *testing.T) { checkDefaultRights(t, nodetest.NewRigWithoutRules(t), "read history events") })
+	t.Run("with the dashboard's first rules", func(t *testing.T) {
+		source, err := os.ReadFile("../node/admin/web/src/access.tsx")
+		if err != nil {
+			t.Fatal(err)
+		}
+		text := regexp.MustCompile("const firstRules = `([^`]+)`").FindSubmatch(source)[1]
+		checkDefaultRights(t, nodetest.NewRig(t, func(r *nodetest.Rig, c *config.Config) {
+			c.Presence.Enabled, c.History.Enabled, c.Limits.RefusalDelay = true, true, 0
+			c.Access.Rules = r.Write("rules.yaml", string(text))
+		}), "")
+	})
+}
+
+func checkDefaultRights(t *testing.T, r *nodetest.Rig, ofViewer string) {
 	operations := map[string][]string{
 		"read":    {"subscribe #", "subscribe a/+", "subscribe $SYS/#", "subscribe $SYS/broker/clients/connected", "subscribe $aws/#"},
 		"write":   {"publish a/b", "publish $aws/a", "publish $queue/jobs", "subscribe $queue/jobs", "subscribe $share/g/$queue/jobs", "subscribe $stream/jobs", "subscribe $share/g/a/#"},
@@ -34,7 +50,7 @@ func TestDefaultRights(t *testing.T) {
 		{"root", `"superuser": true`, all},
 		{"admin", `"groups": ["millrace-admin"]`, all},
 		{"operator", `"groups": ["millrace-viewer", "millrace-operator"]`, all},
-		{"viewer", `"groups": ["millrace-viewer", "millrace-connectors"]`, "read history events"},
+		{"viewer", `"groups": ["millrace-viewer", "millrace-connectors"]`, ofViewer},
 		{"archive", `"groups": ["millrace-history"]`, "read write history"},
 		{"monitor", `"groups": ["millrace-events"]`, "read write events shared"},
 		{"repair", `"groups": ["millrace-connectors"]`, "read write connectors"},

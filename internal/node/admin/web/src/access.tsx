@@ -180,10 +180,26 @@ function Numbered({ text, line }: { text: string; line: number }) {
 
 const noRules: RuleFile = { path: 'rules.yaml', text: '', version: '' }
 
+/** Grants no more than the default permissions; see TestDefaultRights. */
 const firstRules = `rules:
   # The first rule that matches decides. What no rule allows is denied.
+  # Rules replace the permissions of the built-in groups, so these repeat them.
+  - {groups: [millrace-admin, millrace-operator], allow: [all, history]}
+  - {groups: [millrace-admin, millrace-operator], allow: all, queues: ['*', 'connector.*']}
+  - {groups: [millrace-admin, millrace-operator], allow: all, topics: ['$events/#', '$presence/#', '$deliveries/#', '$tenants-sys/#']}
+  # Viewers lose their MQTT access: a subscriber can take messages from a shared subscription.
+  - {groups: millrace-viewer, deny: [all, history]}
+  - {groups: millrace-viewer, deny: all, queues: '*'}
+  - {groups: millrace-history, allow: history}
+  - {groups: millrace-events, allow: subscribe, topics: ['$events/#', '$presence/#', '$SYS/#']}
+  - {groups: millrace-events, allow: subscribe, topics: ['$tenants-sys/+/$events/#', '$tenants-sys/+/$presence/#']}
+  - {groups: millrace-deliveries, allow: subscribe, topics: ['$deliveries/#', '$tenants-sys/+/$deliveries/#']}
+  - {groups: millrace-connectors, allow: all, queues: 'connector.*'}
+  - {deny: subscribe, topics: '$SYS/broker/clients/+/+'}
+  # All clients can use ordinary topics and queues. Replace these rules with your own.
   - {allow: all}
   - {allow: all, queues: '*'}
+  - {allow: all, topics: '$tenants/#'}
 `
 
 function EditRules({ label }: { label: string }) {
@@ -196,7 +212,7 @@ function EditRules({ label }: { label: string }) {
     <EditorButton label={label} main load={load} lines={(r) => r.text.split('\n').filter(Boolean)}>
       {(r, closed) => (
         <Dialog title="Edit ACL rules" verb="Validate and apply" wide run={(form) => apply(r, form)} closed={closed}>
-          <Field label={r.path} hint="The rules apply to connected clients at once."><textarea class="tall" name="text" defaultValue={r.text || firstRules} spellcheck={false} /></Field>
+          <Field label={r.path} hint="The rules apply to connected clients at once. A subscriber that loses a permission also loses the messages that are queued for it."><textarea class="tall" name="text" defaultValue={r.text || firstRules} spellcheck={false} /></Field>
         </Dialog>
       )}
     </EditorButton>
