@@ -25,6 +25,8 @@ func TestOptionsKeepTheirMeaningOrAreRefused(t *testing.T) {
 	const bridge = "mount_point acme/\nconnection a\naddress a\ntopic "
 	for _, c := range []struct{ text, result, refusal string }{
 		{text: "persistence false\nglobal_plugin /lib/mosquitto_persist_sqlite.so", result: "durable: true"},
+		{text: "persistence false", result: "max_queued_bytes: 0"},
+		{text: "persistence false\nmax_queued_bytes 2000000", result: "max_queued_bytes: 2000000"},
 		{text: "max_queued_bytes 0", result: "max_queued_bytes: 0"},
 		{text: "message_size_limit 0", result: "max_packet_size: 256MiB"},
 		{text: "queue_qos0_messages true", refusal: "would be lost"},

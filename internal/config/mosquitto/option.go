@@ -250,6 +250,10 @@ func (c *converter) translateGlobal() {
 		if !durable { // also disable the message history, which would still write payloads to disk
 			c.Set(o, "history.enabled", "false")
 		}
+		// Sessions in memory have a byte limit by default, and Mosquitto's have none.
+		if !durable && c.global.find("max_queued_bytes") == nil {
+			c.Set(o, "limits.max_queued_bytes", "0")
+		}
 	}
 	if o := c.global.find("persistence_location"); o != nil {
 		dir := path.Clean(o.Take(""))
