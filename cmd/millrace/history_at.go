@@ -91,7 +91,7 @@ func (a *adminCommand) printRetained(filter string) error {
 		buffered, size = buffered[:0], 0
 		return err
 	}
-	v := url.Values{"filter": {filter}, "limit": {"1000"}, "payloads": {"true"}}
+	v := url.Values{"filter": {filter}, "limit": {"1000"}}
 	err := eachPage(a.ctx, &a.adminFlags, "/api/v1/retained/messages", "after", v, func(page []adminapi.RetainedMessage) (bool, error) {
 		for _, m := range page {
 			if a.output != "json" && a.output != "csv" {
