@@ -42,7 +42,10 @@ func (n *Node) checkClusterUpgrade(state *configuration.State) error {
 	if n.settings.IsStandalone || !n.hadData || err == nil || n.store.Replicas.Allows(feature.Keep) {
 		return nil
 	}
-	return checkUpgrade(n.config, state.Content)
+	// Only the node's own configuration knows whether it names the separator.
+	own := *n.own.Load().Config
+	own.Access.JWT = n.config.Access.JWT
+	return errors.Join(own.CheckGroupsSeparator(), checkPresenceReader(n.config, state.Content))
 }
 
 // checkUpgrade returns an error for each decision that is missing.

@@ -15,11 +15,15 @@ import (
 	"testing"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
 	"github.com/millrace-mq/millrace/internal/cli/chaos"
 	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/internal/store/feature"
 	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
+	"github.com/millrace-mq/millrace/test/support/process"
+	"github.com/millrace-mq/millrace/test/support/wire"
 )
 
 var (
@@ -36,6 +40,33 @@ var (
 func TestUpgrade(t *testing.T) {
 	t.Run("stopped", func(t *testing.T) { testUpgrade(t, *oldStopped, false) })
 	t.Run("rolling", func(t *testing.T) { testUpgrade(t, *old, true) })
+	t.Run("groups separator", testSeparatorStep)
+}
+
+// The changelog's step for JWT groups works in a cluster, also with the setting's default value.
+func testSeparatorStep(t *testing.T) {
+	if *old == "" {
+		t.Skip("make test-long NAME=upgrade")
+	}
+	before, links := buildOld(t, *old), []string{wire.FreeAddress(t), wire.FreeAddress(t), wire.FreeAddress(t)}
+	var node *process.Node
+	var starting errgroup.Group
+	for i, link := range links {
+		node = process.New(t, "", fmt.Sprint("node.name=n", i+1), "cluster.address="+link, "cluster.join="+strings.Join(links, ","),
+			"access.jwt.secret="+strings.Repeat("s", 32), "access.jwt.audience=mqtt")
+		node.Spawn = func(c *exec.Cmd) error {
+			c.Path = before
+			return c.Start()
+		}
+		starting.Go(node.TryStart)
+	}
+	if err := starting.Wait(); err != nil {
+		t.Fatal(err)
+	}
+	node.Stop()
+	node.Spawn = nil
+	node.Set("access.jwt.groups_separator=unknown")
+	node.Start()
 }
 
 func testUpgrade(t *testing.T, from string, isRolling bool) {
