@@ -17,22 +17,35 @@ import (
 
 func TestUpgradeAsksBeforeItRefusesClients(t *testing.T) {
 	const oldFormat, jwt = "millrace data directory, format 12\nfeature level 0\n", "access.jwt.secret=0123456789abcdef0123456789abcdef "
-	for _, c := range []struct{ settings, groups, step string }{
+	const noUser = "-"
+	// The user anna is in the password file, and the user bert comes from the admin API.
+	for _, c := range []struct{ settings, groups, apiGroups, step string }{
 		{settings: "presence.enabled=false"},
 		{settings: "presence.enabled=true", step: "Built-in groups"},
 		{settings: "presence.enabled=true", groups: "millrace-events"},
+		{settings: "presence.enabled=true", apiGroups: "millrace-events"},
+		{settings: "presence.enabled=true", groups: noUser, apiGroups: "devices", step: "Built-in groups"},
 		{settings: jwt + "access.jwt.groups_claim=none", step: "JWT audience"},
 		{settings: jwt + "access.jwt.audience=mqtt", step: "JWT groups"},
 		{settings: jwt + "access.jwt.audience=mqtt access.jwt.groups_separator=unknown"},
 		{settings: jwt + "access.jwt.audience=mqtt access.jwt.groups_claim=none"},
 	} {
 		dir := t.TempDir()
-		if err := nodetest.Start(t, dir, func(*config.Config) {}).Stop(t.Context()); err != nil {
+		old, hash := nodetest.Start(t, dir, nil), users.HashSecret([]byte("secret"))
+		if c.apiGroups != "" {
+			bert := &users.User{Name: "bert", Hash: hash, Groups: []string{c.apiGroups}}
+			if err := old.EditUsers(t.Context(), func(f *users.File) error { return f.Set(bert) }); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if err := old.Stop(t.Context()); err != nil {
 			t.Fatal(err)
 		}
-		for name, text := range map[string]string{
-			datadir.FormatFile: oldFormat, datadir.Users: fmt.Sprintf("anna:%s:%s\n", users.HashSecret([]byte("anna")), c.groups),
-		} {
+		files := map[string]string{datadir.FormatFile: oldFormat}
+		if c.groups != noUser {
+			files[datadir.Users] = fmt.Sprintf("anna:%s:%s\n", hash, c.groups)
+		}
+		for name, text := range files {
 			if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600); err != nil {
 				t.Fatal(err)
 			}

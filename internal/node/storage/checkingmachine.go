@@ -22,20 +22,7 @@ type checkingMachine struct {
 func newCheckingMachine(group uint64) (t checkingMachine, known bool) {
 	switch {
 	case group == catalog.Group:
-		c := catalog.Empty()
-		restore := func(_ uint64, data []byte) error {
-			s, err := catalog.Restore(data)
-			if err == nil {
-				c = s
-			}
-			return err
-		}
-		return checkingMachine{restore, func(_ uint64, _ int, data []byte) error {
-			if _, err := c.Apply(data); errors.Is(err, feature.ErrUnsupported) {
-				return err
-			}
-			return nil
-		}}, true
+		return newCheckingCatalog(catalog.Empty()), true
 	case group >= catalog.FirstGroup:
 		m := partition.New()
 		return checkingMachine{m.Restore, func(index uint64, n int, data []byte) error {
@@ -46,4 +33,21 @@ func newCheckingMachine(group uint64) (t checkingMachine, known bool) {
 		}}, true
 	}
 	return t, false
+}
+
+// newCheckingCatalog returns a state machine that keeps its state in c.
+func newCheckingCatalog(c *catalog.Table) checkingMachine {
+	restore := func(_ uint64, data []byte) error {
+		s, err := catalog.Restore(data)
+		if err == nil {
+			*c = *s
+		}
+		return err
+	}
+	return checkingMachine{restore, func(_ uint64, _ int, data []byte) error {
+		if _, err := c.Apply(data); errors.Is(err, feature.ErrUnsupported) {
+			return err
+		}
+		return nil
+	}}
 }
