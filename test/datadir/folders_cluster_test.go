@@ -72,7 +72,7 @@ func archiveThreeNodes(t *testing.T) {
 	runProgram(t, "cluster", "rebalance", "--admin", c.admin)
 	runProgram(t, "user", "add", "--stdin", "--admin", c.admin, "anna")
 	runProgram(t, "user", "add", "--stdin", "--admin", c.admin, "tina", "--tenant", "acme")
-	runProgram(t, "config", "set", "limits.max_topic_levels=101", "--admin", c.admin)
+	runProgram(t, "config", "set", "--confirm-risks", "limits.max_topic_levels=101", "--admin", c.admin)
 	changeSettings(t, c.admin, 0)
 	live(t, c.nodes[1].Addr, 0)
 	storeWorkers(t, c.nodes[0].Addr, 0)
@@ -86,6 +86,7 @@ func archiveThreeNodes(t *testing.T) {
 	changeSettings(t, c.admin, 1)
 	live(t, c.nodes[2].Addr, 1)
 	storeWorkers(t, c.nodes[1].Addr, 1)
+	storeLevel1(t, c.nodes[1].Addr, c.admin)
 	time.Sleep(2 * time.Second) // until settlements and history are on disk
 	runProgram(t, "backup", "-f", filepath.Join(backup, "backup"), "--admin", c.admin)
 	for _, node := range c.nodes {
@@ -96,7 +97,7 @@ func archiveThreeNodes(t *testing.T) {
 }
 
 // checkThreeNodes checks the data of archiveThreeNodes.
-func checkThreeNodes(t *testing.T, dir string, hasWorkers bool) {
+func checkThreeNodes(t *testing.T, dir, archive string) {
 	received := make(chan string, 100)
 	webhook := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 		received <- r.Header.Get("Mqtt-Topic")
@@ -104,10 +105,13 @@ func checkThreeNodes(t *testing.T, dir string, hasWorkers bool) {
 	t.Cleanup(webhook.Close)
 	c := newThreeNodes(t, dir, webhook.URL, nil)
 	c.start()
-	if hasWorkers {
+	if hasWorkers(archive) {
 		checkSettings(t, c.admin)
 	}
-	checkEverything(t, c.nodes[0].Addr, true, hasWorkers)
+	checkEverything(t, c.nodes[0].Addr, true, hasWorkers(archive))
+	if hasLevel1(archive) {
+		checkLevel1(t, c.nodes[0].Addr, c.admin, false)
+	}
 	binary, err := process.Binary()
 	if err != nil {
 		t.Fatal(err)

@@ -251,7 +251,7 @@ func TestArchivedFolders(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			dir := unpack(t, name)
 			if strings.HasSuffix(name, threeNodesKind) {
-				checkThreeNodes(t, dir, hasWorkers(name))
+				checkThreeNodes(t, dir, name)
 				return
 			}
 			if strings.Contains(name, "-backup-") {
@@ -268,6 +268,9 @@ func TestArchivedFolders(t *testing.T) {
 				checkLevel(t, node.AdminAddr().String())
 			}
 			checkEverything(t, node.Addr("tcp").String(), false, hasWorkers(name))
+			if hasLevel1(name) {
+				checkLevel1(t, node.Addr("tcp").String(), node.AdminAddr().String(), strings.HasSuffix(name, "-alone") && !strings.Contains(name, "-backup-"))
+			}
 		})
 	}
 }
@@ -339,6 +342,7 @@ func TestMakeFolders(t *testing.T) {
 				node.Stop()
 			}
 		}
+		storeLevel1(t, node.Addr, admin)
 		time.Sleep(time.Second) // there is no signal for when settlements reach the disk
 		runProgram(t, "backup", "-f", filepath.Join(backup, "backup"), "--admin", admin)
 		node.Kill()

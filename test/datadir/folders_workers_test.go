@@ -20,7 +20,7 @@ func hasWorkers(archive string) bool { return !strings.HasPrefix(archive, "0.1.0
 // changeSettings sets quotas through the admin API, which the commands that create queues and
 // backlogs then carry. Each run replaces a value of the previous one.
 func changeSettings(t *testing.T, admin string, life int) {
-	runProgram(t, "config", "set", "--admin", admin, "quotas.workers.users=[anna, tina]",
+	runProgram(t, "config", "set", "--confirm-risks", "--admin", admin, "quotas.workers.users=[anna, tina]",
 		fmt.Sprint("quotas.workers.user.max_queues=", 20+life), "quotas.workers.user.max_queue_bytes=1GiB")
 }
 
