@@ -52,7 +52,7 @@ func (n *Node) checkClusterUpgrade(state *configuration.State) error {
 	return errors.Join(own.CheckGroupsSeparator(), checkPresenceReader(n.readAccess(state)))
 }
 
-// needsPresenceGroup reports whether presence is enabled, and the default rules decide who reads it.
+// needsPresenceGroup reports whether presence is on, and the default rules decide who reads it.
 func needsPresenceGroup(cfg *config.Config, content configuration.Content) bool {
 	a := &cfg.Access
 	hasRules := content.Files[configuration.RulesKey].Name != "" || a.PostgreSQL.ACLQuery != "" || a.Authorization.HTTP.URL != ""

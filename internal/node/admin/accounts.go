@@ -181,7 +181,7 @@ func (a *api) setAccount(ctx context.Context, in *struct {
 	var hash users.PasswordHash
 	what := users.KeepConnections
 	// Hashing is slow, so do it before locking the users. A script may repeat the current password.
-	// The duration shows whether the password is right, so a key compares only those that it manages.
+	// The duration shows whether the password is right, so a key compares only its own users.
 	if current := a.Users.CopyUsers().Find(name); c.Password != "" && current != nil && scope.Has(current) && current.Hash.Verify([]byte(c.Password)) {
 		hash = current.Hash
 	} else if c.Password != "" {
