@@ -210,7 +210,7 @@ func (l *soakLoad) runBackend(r *rand.Rand) {
 			} else if r.IntN(5) == 0 { // large, so that a backlog that keeps its log would show
 				to, topic, note = &l.invoices, "invoices", r.IntN(maxCommandNote)
 			} else if r.IntN(10) == 0 {
-				to, topic = &l.audits, auditTopic
+				to, topic = &l.audits, auditTopics[r.IntN(len(auditTopics))]
 			}
 			if to.publish(l.publishing, c, topic, note) != nil {
 				break

@@ -12,15 +12,17 @@ import (
 
 // This file has the clients of TestSoak that strain the cluster: a dead consumer, and bursts.
 
+// auditTopics lead to the dead consumer's queue and backlog.
+var auditTopics = [...]string{"$queue/audit", "audits"}
+
 const (
-	auditTopic = "$queue/audit"
 	burstTopic = "bursts"
 	// Together, these keep far more messages in flight than the nodes can take at once.
 	burstPublishers, burstWindow = 100, 40
 )
 
 // runDeadConsumer subscribes, and stays away until publishing ends. It must then get all audits.
-// Its invoices expire meanwhile.
+// They are small, so the disk use grows only if they keep the log around them from being freed.
 func (l *soakLoad) runDeadConsumer(r *rand.Rand, subscribed func()) {
 	defer subscribed()
 	for hasSubscribed := false; ; {
@@ -29,9 +31,9 @@ func (l *soakLoad) runDeadConsumer(r *rand.Rand, subscribed func()) {
 			return
 		}
 		if hasSubscribed {
-			l.audits.receive(l.receiving, c, auditTopic)
+			l.audits.receive(l.receiving, c, "")
 		} else {
-			hasSubscribed = c.SubscribeTo(l.receiving, 1, "$share/archive/"+auditTopic, "$share/archive/invoices") == nil
+			hasSubscribed = c.SubscribeTo(l.receiving, 1, "$share/archive/"+auditTopics[0], "$share/archive/"+auditTopics[1]) == nil
 		}
 		if c.Close(); hasSubscribed {
 			subscribed()
