@@ -96,7 +96,7 @@ func formatSections(dir string) (map[string]string, error) {
 			return nil, fmt.Errorf("%s.json is from commit %s, but %s.json is from %s; measure both with one binary", name, got, suiteNames[0], want)
 		}
 	}
-	for _, name := range []string{"fleet", "bridge"} { // these tools print Markdown themselves
+	for _, name := range []string{"fleet", "production-peers", "bridge"} { // these tools print Markdown themselves
 		text, err := os.ReadFile(filepath.Join(dir, name+".txt"))
 		if err != nil {
 			return nil, err
@@ -105,6 +105,14 @@ func formatSections(dir string) (map[string]string, error) {
 			return nil, fmt.Errorf("%s.txt is not from commit %s; measure everything with one binary", name, commit)
 		}
 		sections[name] = string(text[max(0, strings.Index(string(text), "| ")):])
+	}
+	goodput, err := os.ReadFile(filepath.Join(dir, "goodput.txt"))
+	if err != nil {
+		return nil, err
+	}
+	sections["goodput"] = "```text\n" + strings.TrimSpace(string(goodput)) + "\n```"
+	if err := formatPopulations(dir, sections); err != nil {
+		return nil, err
 	}
 	var failovers chaos.Result
 	if err := readJSON(filepath.Join(dir, "failover.json"), &failovers); err != nil {

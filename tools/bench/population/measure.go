@@ -25,6 +25,7 @@ type benchmark struct {
 type result struct {
 	Step        string        `json:"step"`
 	Seconds     float64       `json:"seconds"` // excludes the observation
+	Observed    float64       `json:"observed_seconds"`
 	Note        string        `json:"note,omitempty"`
 	Longest     float64       `json:"longest_wait_ms"`
 	Multiplexed int64         `json:"multiplexed_online,omitempty"`
@@ -81,6 +82,7 @@ func (b *benchmark) measure(ctx context.Context, s step) (*result, error) {
 	r := &result{Step: s.name, Seconds: time.Since(began).Seconds(), Note: note}
 	if !s.unprobed {
 		clock.Sleep(ctx, b.o.observe)
+		r.Observed = b.o.observe.Seconds()
 	}
 	for _, n := range b.nodes {
 		if n.running() {

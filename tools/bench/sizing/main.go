@@ -1,8 +1,8 @@
 // Command sizing measures the memory and CPU cost of clients, subscriptions and messages, on single
 // nodes and in clusters. It validates the resulting model against a cluster of a different size,
-// then writes tables to docs/benchmarks/README.md and charts to docs/images:
+// then prints its tables and plots the CPU time per message:
 //
-//	go run ./tools/bench/sizing -binary bin/millrace -doc docs/benchmarks/README.md
+//	make bench WORKLOAD=sizing
 //
 // With -before, it only compares the CPU cost per message of two builds on three nodes.
 package main
@@ -14,9 +14,9 @@ import (
 	"log"
 	"os"
 	"os/signal"
-	"path/filepath"
-	"strings"
 	"time"
+
+	"github.com/millrace-mq/millrace/tools/bench/chart"
 )
 
 type options struct {
@@ -34,7 +34,7 @@ func main() {
 	flag.IntVar(&o.partitions, "partitions", 300, "number of queue partitions")
 	flag.IntVar(&o.messages, "messages", 60_000, "number of messages per measurement and round")
 	flag.IntVar(&o.rounds, "rounds", 3, "number of rounds; the median is reported")
-	doc := flag.String("doc", "", "Markdown file whose tables to update (default: print to standard output)")
+	plot := flag.String("plot", "bin/sizing.svg", "`file` for the charts")
 	before := flag.String("before", "", "older binary to compare with; measures only the CPU cost per message on three nodes")
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
@@ -43,14 +43,14 @@ func main() {
 	if *before != "" {
 		err = compare(ctx, o, *before)
 	} else {
-		err = run(ctx, &o, *doc)
+		err = run(ctx, &o, *plot)
 	}
 	if err != nil {
 		log.Fatal("sizing: ", err)
 	}
 }
 
-func run(ctx context.Context, o *options, doc string) error {
+func run(ctx context.Context, o *options, plot string) error {
 	began := time.Now()
 	r := report{o: o}
 	for _, nodes := range []int{1, 3, 5} {
@@ -66,29 +66,6 @@ func run(ctx context.Context, o *options, doc string) error {
 		return fmt.Errorf("measuring the mixed workload: %w", err)
 	}
 	log.Printf("%+v, in %s", *r.trial, time.Since(began).Round(time.Second))
-	if doc == "" {
-		fmt.Print(r.text())
-		return nil
-	}
-	page, err := os.ReadFile(doc)
-	if err != nil {
-		return err
-	}
-	before, rest, ok := strings.Cut(string(page), begin)
-	_, after, ok2 := strings.Cut(rest, end)
-	if !ok || !ok2 {
-		return fmt.Errorf("%s must contain the markers %q and %q around the generated tables", doc, begin, end)
-	}
-	if err := os.WriteFile(doc, []byte(before+begin+"\n"+r.text()+end+after), 0o644); err != nil {
-		return err
-	}
-	for name, plot := range r.charts() {
-		if err := os.WriteFile(filepath.Join(filepath.Dir(doc), "..", "images", name), []byte(plot.SVG()), 0o644); err != nil {
-			return err
-		}
-	}
-	return nil
+	fmt.Print(r.text())
+	return os.WriteFile(plot, []byte(chart.Grid(r.charts())), 0o600)
 }
-
-// Markers that enclose the generated tables in the Markdown file.
-const begin, end = "<!-- begin of the sizing tool's output -->", "<!-- end of the sizing tool's output -->"

@@ -7,7 +7,7 @@ import (
 	"github.com/millrace-mq/millrace/tools/bench/chart"
 )
 
-// report holds the measurements and renders them for the sizing guide.
+// report holds the measurements and renders them as Markdown.
 type report struct {
 	o     *options
 	all   []*costs
@@ -47,7 +47,6 @@ func (r *report) text() string {
 	r.row(&b, "persistent session, client on another node", func(c *costs) string { return clustered(c, fmt.Sprintf("%.1f", c.onOtherNode)) })
 	r.row(&b, "**cost ratio, another node vs. shard owner**", func(c *costs) string { return clustered(c, fmt.Sprintf("**%.1f**", c.onOtherNode/c.onShardOwner)) })
 
-	b.WriteString("\n![CPU time per message by share of cross-node messages](../images/sizing.svg)\n\n![CPU time per message by number of subscriptions](../images/sizing-subscriptions.svg)\n")
 	m, t := r.model(), r.trial
 	memory, message := m.predict(t)
 	fmt.Fprintf(&b, `
@@ -87,10 +86,11 @@ func clustered(c *costs, s string) string {
 	return s
 }
 
-// charts returns the report's charts, keyed by file name.
-func (r *report) charts() map[string]*chart.Plot {
-	shares := &chart.Plot{Title: "CPU time per message in microseconds, summed over all nodes", X: "percentage of messages sent to a subscriber on another node"}
-	crowds := &chart.Plot{Title: "CPU microseconds per message (in clusters, all messages go to another node)", X: "subscriptions"}
+// charts returns the CPU time per message by the share of remote subscribers, and by the number of
+// subscriptions.
+func (r *report) charts() (shares, crowds *chart.Plot) {
+	shares = &chart.Plot{Title: "CPU time per message in microseconds, summed over all nodes", X: "percentage of messages sent to a subscriber on another node"}
+	crowds = &chart.Plot{Title: "CPU microseconds per message (in clusters, all messages go to another node)", X: "subscriptions"}
 	for _, c := range r.all {
 		name := fmt.Sprint(c.nodes, " nodes")
 		if c.nodes == 1 {
@@ -113,5 +113,5 @@ func (r *report) charts() map[string]*chart.Plot {
 		}
 		crowds.Lines = append(crowds.Lines, chart.Line{Name: name, Points: points})
 	}
-	return map[string]*chart.Plot{"sizing.svg": shares, "sizing-subscriptions.svg": crowds}
+	return shares, crowds
 }
