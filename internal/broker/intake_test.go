@@ -118,3 +118,29 @@ func TestWaitingLineIsFair(t *testing.T) {
 		t.Error("a large message of a quiet publisher waits for the others")
 	}
 }
+
+// In a large fleet, nearly every publisher has been quiet for long, and so goes first. The others
+// must still get their turns, even if the line never empties.
+func TestQuietPublishersStarveNobody(t *testing.T) {
+	const waiting, perMillisecond, cost = 1000, 20, 2000
+	const round = waiting / perMillisecond // milliseconds in which every waiter can be served once
+	var q fairQueue
+	since, longest := map[*Connection]int64{}, int64(0)
+	for now := range int64(5000) {
+		for len(q.waiters) < waiting {
+			c, quietMillis := new(Connection), int64(25_000)
+			if q.arrivals%100 == 0 { // it has just sent a ping
+				quietMillis = 0
+			}
+			since[c] = now
+			q.push(c, cost, quietMillis, now)
+		}
+		for range perMillisecond {
+			c := q.pop(now).c
+			longest = max(longest, now-since[c])
+		}
+	}
+	if longest > 3*round {
+		t.Errorf("a publisher waits for %d ms, and a round takes %d ms", longest, round)
+	}
+}

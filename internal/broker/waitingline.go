@@ -49,6 +49,7 @@ func (l *WaitingLine) pop(now int64) waiter {
 type fairQueue struct {
 	waiters  waiterHeap
 	virtual  int64
+	credited int64 // work on credit that is too little to have advanced virtual
 	arrivals uint32
 
 	// rate is the recent advance of virtual per second. It is measured from the two other fields.
@@ -59,6 +60,7 @@ type waiter struct {
 	c       *Connection
 	finish  int64 // virtual time at which it is served
 	arrival uint32
+	credit  int32 // the part of its cost that its unused share has paid
 }
 
 // rateSampleMillis is the shortest time over which fairQueue.rate is measured.
@@ -71,12 +73,17 @@ func (q *fairQueue) push(c *Connection, cost int, quietMillis, now int64) {
 		q.rate, q.sampledVirtual, q.sampledAt = 0, q.virtual, now
 	}
 	q.arrivals++
-	heap.Push(&q.waiters, waiter{c, q.virtual + max(0, int64(cost)-q.rate*quietMillis/1000), q.arrivals})
+	credit := min(int64(cost), q.rate*quietMillis/1000)
+	heap.Push(&q.waiters, waiter{c, q.virtual + int64(cost) - credit, q.arrivals, int32(credit)})
 }
 
 func (q *fairQueue) pop(now int64) waiter {
 	next := heap.Pop(&q.waiters).(waiter)
-	q.virtual = next.finish
+	// Work on credit is also time that the others have waited. If it did not count, a stream of
+	// quiet publishers would stop the virtual time, and starve them.
+	others := int64(max(1, len(q.waiters)))
+	q.credited += int64(next.credit)
+	q.virtual, q.credited = max(q.virtual, next.finish)+q.credited/others, q.credited%others
 	if elapsed := now - q.sampledAt; elapsed >= rateSampleMillis {
 		q.rate, q.sampledVirtual, q.sampledAt = (q.rate+(q.virtual-q.sampledVirtual)*1000/elapsed)/2, q.virtual, now
 	}
