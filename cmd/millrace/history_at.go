@@ -91,7 +91,9 @@ func (a *adminCommand) printRetained(filter string) error {
 		buffered, size = buffered[:0], 0
 		return err
 	}
-	v := url.Values{"filter": {filter}, "limit": {"1000"}}
+	// Payloads are the default. The parameter makes a node that cannot list them refuse the
+	// request, because its answer would look like messages with empty payloads.
+	v := url.Values{"filter": {filter}, "limit": {"1000"}, "payloads": {"true"}}
 	err := eachPage(a.ctx, &a.adminFlags, "/api/v1/retained/messages", "after", v, func(page []adminapi.RetainedMessage) (bool, error) {
 		for _, m := range page {
 			if a.output != "json" && a.output != "csv" {

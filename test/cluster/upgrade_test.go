@@ -41,23 +41,63 @@ func TestUpgrade(t *testing.T) {
 	t.Run("stopped", func(t *testing.T) { testUpgrade(t, *oldStopped, false) })
 	t.Run("rolling", func(t *testing.T) { testUpgrade(t, *old, true) })
 	t.Run("groups separator", testSeparatorStep)
+	t.Run("retained command", testRetainedCommand)
+}
+
+// Through a node that cannot list payloads, the command line fails instead of showing retained
+// messages as empty.
+func testRetainedCommand(t *testing.T) {
+	before, admin := buildPrevious(t), wire.FreeAddress(t)
+	node := process.New(t, "", "admin.address="+admin)
+	node.Spawn = spawnProgram(before)
+	node.Start()
+	now, err := process.Binary()
+	if err != nil {
+		t.Fatal(err)
+	}
+	run := func(args ...string) ([]byte, error) {
+		return exec.CommandContext(within(t), now, args...).CombinedOutput()
+	}
+	if out, err := run("pub", "--broker", process.URL(node.Addr), "--qos", "1", "--retain", "lights/hall", "dimmed"); err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
+	out, err := run("retained", "--admin", admin)
+	t.Logf("%v: %s", err, out)
+	want := "dimmed"
+	if err != nil {
+		want = "payloads"
+	}
+	if !strings.Contains(string(out), want) {
+		t.Errorf("the output lacks %q", want)
+	}
+}
+
+// buildPrevious returns the binary that the flag -old names, and skips the test without that flag.
+func buildPrevious(t *testing.T) string {
+	t.Helper()
+	if *old == "" {
+		t.Skip("make test-long NAME=upgrade")
+	}
+	return buildOld(t, *old)
+}
+
+// spawnProgram returns a process.Node.Spawn that starts another binary than the working tree's.
+func spawnProgram(program string) func(*exec.Cmd) error {
+	return func(c *exec.Cmd) error {
+		c.Path = program
+		return c.Start()
+	}
 }
 
 // The changelog's step for JWT groups works in a cluster, also with the setting's default value.
 func testSeparatorStep(t *testing.T) {
-	if *old == "" {
-		t.Skip("make test-long NAME=upgrade")
-	}
-	before, links := buildOld(t, *old), []string{wire.FreeAddress(t), wire.FreeAddress(t), wire.FreeAddress(t)}
+	before, links := buildPrevious(t), []string{wire.FreeAddress(t), wire.FreeAddress(t), wire.FreeAddress(t)}
 	var node *process.Node
 	var starting errgroup.Group
 	for i, link := range links {
 		node = process.New(t, "", fmt.Sprint("node.name=n", i+1), "cluster.address="+link, "cluster.join="+strings.Join(links, ","),
 			"access.jwt.secret="+strings.Repeat("s", 32), "access.jwt.audience=mqtt")
-		node.Spawn = func(c *exec.Cmd) error {
-			c.Path = before
-			return c.Start()
-		}
+		node.Spawn = spawnProgram(before)
 		starting.Go(node.TryStart)
 	}
 	if err := starting.Wait(); err != nil {
