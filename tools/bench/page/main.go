@@ -96,7 +96,8 @@ func formatSections(dir string) (map[string]string, error) {
 			return nil, fmt.Errorf("%s.json is from commit %s, but %s.json is from %s; measure both with one binary", name, got, suiteNames[0], want)
 		}
 	}
-	for _, name := range []string{"fleet", "production-peers", "bridge"} { // these tools print Markdown themselves
+	// These tools print Markdown themselves.
+	for _, name := range []string{"fleet", "production-peers", "bridge"} {
 		text, err := os.ReadFile(filepath.Join(dir, name+".txt"))
 		if err != nil {
 			return nil, err
