@@ -77,7 +77,7 @@ var plantedFaults = []plantedFault{
 	{"overload: a loop accepts every message that it can read", broker + "intake.go",
 		"if w.closing == c || w.Outside() ||", "if w.closing == c || !w.Outside() ||"},
 	{"overload: a quiet device waits behind those that flood", broker + "waitingline.go",
-		"max(0, int64(cost)-q.rate*quietMillis/1000)", "visitIntake*10 - int64(cost)*10"},
+		"q.virtual + int64(cost) - credit", "q.virtual + visitIntake*10 - int64(cost)*10"},
 	{"overload: a paused owner takes a moved client for a lost one", broker + "proxy/streamgroup.go",
 		"if u.attached && u.group.moved &&", "if false && u.group.moved &&"},
 	{"standby: a promotion applies the last settlements", "internal/cluster/replog/mirrorfinish.go",
