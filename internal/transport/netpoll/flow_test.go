@@ -159,6 +159,32 @@ func TestNothingFollowsTheLastSend(t *testing.T) {
 	})
 }
 
+// On an overloaded machine, the linger time can pass before the writer goroutine of the portable
+// back end has run. With one processor, the loop always reaches the alarm first.
+func TestLastOutputSurvivesASlowTurn(t *testing.T) {
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1))
+	const linger = 200 * time.Millisecond
+	for _, b := range backends() {
+		t.Run(b.name, func(t *testing.T) {
+			s := serveWith(t, netpoll.Options{Backend: b.value, Linger: linger}, tcpConfig(t), func(c *netpoll.Conn) netpoll.Handler {
+				return &script{data: func(turn *netpoll.Turn, input []byte) (int, error) {
+					time.Sleep(3 * linger)
+					send(turn, c, []byte("goodbye"))
+					return len(input), errors.New("protocol error")
+				}}
+			})
+			conn := plainDial(t, s.ln.Addr())
+			defer conn.Close()
+			if _, err := conn.Write([]byte("hello")); err != nil {
+				t.Fatal(err)
+			}
+			if got, err := io.ReadAll(conn); err != nil || string(got) != "goodbye" {
+				t.Errorf("got %q, %v", got, err)
+			}
+		})
+	}
+}
+
 func TestLingerIsBounded(t *testing.T) {
 	everywhere(t, func(t *testing.T, b netpoll.Backend, tr transport) {
 		conns := make(chan *netpoll.Conn, 1)

@@ -232,6 +232,8 @@ func (l *Loop) runQueued() {
 // handler has timed out during its handshake or while closing, and is released.
 func (l *Loop) handleAlarm(c *Conn) {
 	switch {
+	case c.handler == nil && c.isWriterLate(&l.turn):
+		l.wheel.set(c, l.poller.options.Linger)
 	case c.handler == nil:
 		l.release(c)
 	case c.IsOrphaned():

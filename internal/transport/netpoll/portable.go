@@ -2,6 +2,7 @@ package netpoll
 
 import (
 	"errors"
+	"math"
 	"net"
 	"sync/atomic"
 	"syscall"
@@ -38,6 +39,9 @@ type portableConn struct {
 
 	// loopLateAt is the awake time at which a drainedTask has waited longer than its write took.
 	loopLateAt atomic.Int64
+	// writerStartedAt is the awake time at which the writer goroutine last started to write. It is
+	// math.MaxInt64 while that goroutine waits for a processor.
+	writerStartedAt atomic.Int64
 }
 
 // read is the connection's reader goroutine. It exits when conn is closed.
@@ -113,12 +117,21 @@ func (p *portableConn) startWriter() {
 	c.bufferedBytes.Store(c.out.buffered())
 	if c.flags.Load()&flagBusy == 0 {
 		c.flags.Or(flagBusy)
+		p.writerStartedAt.Store(math.MaxInt64)
 		if p.pending != nil {
 			p.pending <- struct{}{} // never blocks: flagBusy stays set until it has been received
 		} else {
 			go p.write(make([][]byte, 0, maxGather))
 		}
 	}
+}
+
+// isWriterLate reports whether a closing connection has output that the peer has not had
+// Options.Linger to read, because the writer goroutine started late. Each run of that goroutine
+// empties the write buffer, so a slow peer cannot prolong the wait.
+func (c *Conn) isWriterLate(t *Turn) bool {
+	const all = flagPortable | flagClosing | flagBusy
+	return c.flags.Load()&all == all && c.ext.std.writerStartedAt.Load() > t.awake-c.loop.poller.options.Linger.Milliseconds()
 }
 
 // runWriter writes the write buffer once for each signal, until the channel is closed.
@@ -157,6 +170,7 @@ func (p *portableConn) write(bufs [][]byte) {
 	c, began := p.c, time.Now()
 	var err error
 	c.mu.Lock()
+	p.writerStartedAt.Store(p.awake())
 	for err == nil && c.out != nil && c.out.size > 0 && c.flags.Load()&flagCorked == 0 {
 		o := c.out
 		pieces := o.gather(bufs[:0])
