@@ -23,6 +23,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/node/adminapi"
 	"github.com/millrace-mq/millrace/test/support/process"
 	"github.com/millrace-mq/millrace/test/support/testcert"
+	"github.com/millrace-mq/millrace/test/support/tier"
 	"github.com/millrace-mq/millrace/test/support/wire"
 )
 
@@ -124,6 +125,7 @@ func otherValue(d config.Description) string {
 }
 
 // Each cluster setting that needs no restart is in effect on another node when the request returns.
+// The gate samples every tenth setting.
 func TestEverySettingReachesASecondNode(t *testing.T) {
 	dir, ca := t.TempDir(), testcert.NewCA("test")
 	err := errors.Join(
@@ -180,9 +182,10 @@ func TestEverySettingReachesASecondNode(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, d := range config.Describe() {
-		// Those of a queue are fixed.
-		if d.Scope != "cluster" || d.Restart || strings.HasSuffix(d.Key, ".partitions") {
+	for i, d := range config.Describe() {
+		isFixed := strings.HasSuffix(d.Key, ".partitions")
+		isSampled := i%tier.Choose(10, 1) == 0
+		if d.Scope != "cluster" || d.Restart || isFixed || !isSampled {
 			continue
 		}
 		names, errs := []string{"q"}, []error{}

@@ -11,6 +11,7 @@ import (
 	"sync"
 	"testing"
 
+	"github.com/millrace-mq/millrace/test/support/tier"
 	"github.com/millrace-mq/millrace/test/support/wire"
 )
 
@@ -24,6 +25,7 @@ var (
 func TestBacklogExceedsMemory(t *testing.T) {
 	settings := []string{fmt.Sprintf("node.memory_limit=%dMiB", *backlogMemory), "history.enabled=false"}
 	t.Run("restart", func(t *testing.T) {
+		tier.SkipInGate(t, "stores four times as many messages as the failover case")
 		no := standalone(t, settings...)
 		b := offlineBacklog{no, t, *backlogLength}
 		b.fill()

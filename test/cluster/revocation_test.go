@@ -30,6 +30,7 @@ import (
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/test/support/database"
 	"github.com/millrace-mq/millrace/test/support/testcert"
+	"github.com/millrace-mq/millrace/test/support/tier"
 	"github.com/millrace-mq/millrace/test/support/wire"
 )
 
@@ -65,7 +66,7 @@ var outcomes = map[string][8]string{
 // sessions are on n1 (local), n2 (proxied) and n3, which hands them over during the change.
 func TestConnectedClientsFollowAccessChanges(t *testing.T) {
 	t.Parallel()
-	for _, move := range []string{"planned move", "failover"} {
+	for _, move := range tier.Choose([]string{"failover"}, []string{"planned move", "failover"}) {
 		t.Run(move, func(t *testing.T) {
 			t.Parallel()
 			r := newAccessRig(t)

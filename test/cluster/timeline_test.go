@@ -94,6 +94,7 @@ func TestTimelineShowsTheEffectOfAnOutage(t *testing.T) {
 
 // An alarm that moves to another node with its queue's leadership has not cleared.
 func TestTimelineDoesNotClearAMovedAlarm(t *testing.T) {
+	tier.SkipInGate(t, "waits for two alarm checks")
 	no := start(t, 3, "queues.declared.jobs.partitions=1", "queues.declared.jobs.capture=jobs/#")
 	no.settle("jobs", 3)
 	no.leadOn(0, "jobs/0")

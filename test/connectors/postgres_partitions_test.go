@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/test/support/database"
+	"github.com/millrace-mq/millrace/test/support/tier"
 	"github.com/millrace-mq/millrace/test/support/wire"
 )
 
@@ -47,6 +48,7 @@ func TestPostgresMissingPartition(t *testing.T) {
 
 // The other route needs more rows than the sender buffers, and must get them in batches.
 func TestPostgresRowWithoutPartitionDoesNotSlowOtherRoutes(t *testing.T) {
+	tier.SkipInGate(t, "waits for several retries")
 	t.Parallel()
 	db := database.StartPostgres(t)
 	db.Query(`CREATE TABLE readings (month int) PARTITION BY LIST (month); CREATE TABLE other (month int, batch bigint DEFAULT txid_current());

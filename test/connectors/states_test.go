@@ -14,6 +14,7 @@ import (
 
 	"github.com/millrace-mq/millrace/test/support/process"
 	"github.com/millrace-mq/millrace/test/support/target"
+	"github.com/millrace-mq/millrace/test/support/tier"
 	"github.com/millrace-mq/millrace/test/support/wire"
 )
 
@@ -109,6 +110,7 @@ done
 }
 
 func TestProgramThatHangsOnOneMessage(t *testing.T) {
+	tier.SkipInGate(t, "waits for several timeouts")
 	t.Parallel()
 	script := filepath.Join(t.TempDir(), "store")
 	text := "#!/bin/sh\nwhile read -r line; do case \"$line\" in *poison*) sleep 600 ;; *) echo ok ;; esac; done\n"

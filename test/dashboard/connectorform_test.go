@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/millrace-mq/millrace/test/support/process"
+	"github.com/millrace-mq/millrace/test/support/tier"
 )
 
 // fits fails the test if the page or its dialog scrolls sideways at phone width.
@@ -30,6 +31,7 @@ func (t *tab) applies() {
 }
 
 func TestWebhookIsAddedThroughTheForm(t *testing.T) {
+	tier.SkipInGate(t, "takes as long as the test of the bridge form")
 	s, posts := start(t), make(chan string, 10)
 	hook := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 		if body, _ := io.ReadAll(r.Body); r.Method == http.MethodPost {

@@ -246,6 +246,7 @@ func checkAccessForms(p *tab, s *server) {
 
 // Another admin makes a change while an editor is open.
 func TestEditorsKeepTheChangesOfOthers(t *testing.T) {
+	tier.SkipInGate(t, "drives six editors in a browser")
 	s := start(t, "access.anonymous=true")
 	s.createQueue("jobs", 0)
 	s.callAPI("PUT", "users/anna", `{"password": "anna", "tenant": "acme", "superuser": true}`)
@@ -285,6 +286,7 @@ func TestEditorsKeepTheChangesOfOthers(t *testing.T) {
 }
 
 func TestFrozenNodeIsMarked(t *testing.T) {
+	tier.SkipInGate(t, "waits until the data is out of date")
 	s := start(t, "admin.token="+adminToken)
 	target, _ := url.Parse(s.url)
 	var isFrozen atomic.Bool
