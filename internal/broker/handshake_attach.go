@@ -140,8 +140,9 @@ func (h *handshake) prepareAttach(client *Client, resumed bool) (waits bool) {
 func (h *handshake) deferConnect(w *Worker, client *Client, resumed bool) bool {
 	c := h.c
 	d := client.durable
+	isCommitted := d.isCommitted() // read once, because a commit can complete at any moment
 	switch {
-	case d.unroutedWills.Load() > 0 && d.isCommitted():
+	case d.unroutedWills.Load() > 0 && isCommitted:
 		// The previous connection's will must be published before the new connection's messages.
 		// Retry the CONNECT through a task on the event loop that routes the will, so that the
 		// retry runs after the will is routed.
@@ -149,7 +150,7 @@ func (h *handshake) deferConnect(w *Worker, client *Client, resumed bool) bool {
 		w.b.loops[d.lane].Post(&sessionTakeover{c: client, to: c, keepOld: true})
 		return true
 	case resumed:
-		if d.isCommitted() {
+		if isCommitted {
 			return false
 		}
 	case !d.ending:
@@ -157,7 +158,7 @@ func (h *handshake) deferConnect(w *Worker, client *Client, resumed bool) bool {
 		d.ending = true
 		d.gen = d.shard.DeleteSession(sessionstore.CommitWaiters{First: d}, d.sid, numbers)
 		d.deleted = true
-	case d.isCommitted():
+	case isCommitted:
 		return false
 	}
 	h.wait(stepAttach)
