@@ -171,9 +171,11 @@ func (ps *partitionSender) handleFailedConnection(why error) error {
 	if refused && slices.Contains(failed, ps.byIndex(refusal.Index)) {
 		failed = []*outgoingMessage{ps.byIndex(refusal.Index)}
 	}
+	// A large message may only be slow, so it counts as hung only at the longest timeout.
+	mayNeedMoreTime := len(failed) > 0 && len(failed[0].Payload) > progress.WriteSize && ps.doublings < driver.MaxTimeoutDoublings
 	v := ps.diagnosis.recordFailedConnection(ps.view(), connectionFailure{
 		why: why, messages: failed, openedAt: ps.openedAt, lastActivity: ps.lastActivity,
-		mayBeSlow: ps.bytes > progress.WriteSize || ps.c.Kind.HasSlowBatches, mayHang: ps.c.Kind.HangsOnMessages,
+		mayBeSlow: ps.bytes > progress.WriteSize || ps.c.Kind.HasSlowBatches, mayHang: ps.c.Kind.HangsOnMessages && !mayNeedMoreTime,
 	}, time.Now())
 	if v.doublesTimeout {
 		ps.doublings = min(ps.doublings+1, driver.MaxTimeoutDoublings)

@@ -117,10 +117,18 @@ func TestProgramThatHangsOnOneMessage(t *testing.T) {
 	if err := os.WriteFile(script, []byte(text), 0o700); err != nil {
 		t.Fatal(err)
 	}
-	s := startSite(t, "url=exec://"+script, "out=a/#", "timeout=1s")
-	s.publish("a/1", "poison")
-	s.publish("a/2", "good")
-	s.drain(1)
+	for _, c := range []struct {
+		name, timeout string
+		padding       int
+	}{{"small", "1s", 0}, {"large", "100ms", 70_000}} {
+		t.Run(c.name, func(t *testing.T) {
+			t.Parallel()
+			s := startSite(t, "url=exec://"+script, "out=a/#", "timeout="+c.timeout)
+			s.publish("a/1", "poison"+strings.Repeat("x", c.padding))
+			s.publish("a/2", "good")
+			s.drain(1)
+		})
+	}
 }
 
 // The endpoint answers a wrong key like a bad message.
