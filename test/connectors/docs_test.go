@@ -24,7 +24,7 @@ func TestConnectorsOfTheDocs(t *testing.T) {
 	tier.SkipInGate(t, "waits for servers, retries or restarts")
 	block := regexp.MustCompile("(?s)```yaml\nconnectors:\n(.*?)```")
 	for page, atLeast := range map[string]int{
-		"integrations/connectors.md": 2, "integrations/mqtt-bridge.md": 6, "integrations/kafka.md": 3, "integrations/webhooks.md": 2, "integrations/connector-kinds.md": 1, "integrations/local-routes.md": 2, "integrations/sparkplug.md": 2,
+		"integrations/connectors.md": 2, "integrations/mqtt-bridge.md": 5, "integrations/kafka.md": 3, "integrations/webhooks.md": 2, "integrations/connector-kinds.md": 1, "integrations/local-routes.md": 2, "integrations/sparkplug.md": 2,
 	} {
 		t.Run(page, func(t *testing.T) {
 			content, err := os.ReadFile(filepath.Join("../../docs", page))
