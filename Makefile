@@ -69,11 +69,14 @@ deps: ## unpack the servers and clients that tests need under bin/; as root, als
 LONGEST     := ./test/cluster ./test/clients ./test/spec ./test/dashboard ./test/connectors ./test/hostile ./test/lint ./test/datadir ./test/tutorial ./test/queues
 PACKAGES    ?= $(LONGEST) $$($(GO) list ./... | grep -v '/test/sim$$')
 
+# TIMEOUT limits each package.
+TIMEOUT     ?= 60m
+
 test: deps ## run all fast tests and end-to-end tests of each area (PACKAGES=./internal/broker selects packages)
-	@scripts/test '-p 4 -timeout 60m' $(PACKAGES)
+	@scripts/test '-p 4 -timeout $(TIMEOUT)' $(PACKAGES)
 
 test-sim: ## run the simulation's fixed cases; the first run compiles all dependencies again
-	@TEST_RESULTS=bin/sim-results.json scripts/test '-timeout 60m' ./test/sim
+	@TEST_RESULTS=bin/sim-results.json scripts/test '-timeout $(TIMEOUT)' ./test/sim
 
 test-short: ## run the gate's tests outside test/, and the project rules in test/lint; needs only Go
 	@scripts/test '' $$($(GO) list ./... | grep -v '/millrace/test/') ./test/lint
@@ -82,7 +85,7 @@ test-full: ## run everything: slow tests, release and cross builds, the race det
 	@scripts/steps test-slow test-variants race fuzz simulate-new
 
 test-slow: ## run the gate's tests and the slow ones, with larger sizes and new random seeds
-	@$(MAKE) --no-print-directory -k test test-sim
+	@$(MAKE) --no-print-directory -k test test-sim TIMEOUT=3h
 
 test-variants: ## run the tests that need another build configuration: planted log bugs, a further feature level, 32-bit platforms and the benchmarks' modules
 	for module in tools/bench/brokers/*/go.mod; do $(GO) -C "$${module%/*}" list -deps ./... >/dev/null || exit; done
