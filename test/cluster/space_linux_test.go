@@ -66,10 +66,8 @@ type filling struct {
 	publisher      *client.Client
 	accepted       int
 	isEndpointUp   *atomic.Bool
+	expiry         time.Duration // of the last message
 }
-
-// fillExpiry exceeds the time that filling a disk takes.
-const fillExpiry = 40 * time.Second
 
 // Publishing resumes without a restart after each way of filling and emptying a real file system.
 func TestFullDiskCanBeEmptied(t *testing.T) {
@@ -249,13 +247,16 @@ func (f *filling) publish(p *mqtt.Publish, limit time.Duration) bool {
 
 func (f *filling) fill() {
 	const size = 32 << 10
+	began := time.Now()
 	for ; f.accepted*size < 256<<20; f.accepted++ {
 		p := &mqtt.Publish{Topic: []byte(f.topic), QoS: f.qos, Payload: numberedPayload(f.accepted, size)}
 		if f.store == "retained" {
 			p.Topic, p.Retain = fmt.Append(p.Topic, "/", f.accepted), true
 		}
 		if f.release == "expire" {
-			p.Properties.Has, p.Properties.MessageExpiry = p.Properties.Has.With(mqtt.PropMessageExpiry), uint32(fillExpiry.Seconds())
+			// Messages live longer on a slow machine, so that they arrive faster than they expire.
+			f.expiry = max(40*time.Second, 2*time.Since(began))
+			p.Properties.Has, p.Properties.MessageExpiry = p.Properties.Has.With(mqtt.PropMessageExpiry), uint32(f.expiry.Seconds())
 		}
 		if !f.publish(p, 3*time.Second) {
 			f.t.Logf("the disk was full after %d MiB", f.accepted*size>>20)
@@ -298,7 +299,7 @@ func (f *filling) empty() {
 			}
 		}
 	case f.store + " expire":
-		time.Sleep(fillExpiry)
+		time.Sleep(f.expiry)
 	default:
 		c, ctx := f.open(persistentClient("consumer")), within(f.t)
 		for seen := map[uint32]bool{}; len(seen) < f.accepted; {
