@@ -62,6 +62,7 @@ func (d *Dispatcher) deliver(c *groupDispatchState, now int64, budget *int) erro
 		}
 		*budget--
 		if err := d.serveNext(c, it, fresh, now); errors.Is(err, errNoMember) {
+			*budget++ // another call of Pump would not get further
 			return nil
 		} else if err != nil {
 			return err

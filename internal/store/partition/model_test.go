@@ -388,7 +388,10 @@ func (s *simulation) room() {
 func (s *simulation) pump() {
 	s.f.before(s.now)
 	s.slow = s.chance(30, "slow log")
-	for more := true; more || s.later; {
+	for more, calls := true, 0; more || s.later; calls++ {
+		if calls == 10_000 {
+			s.t.Fatal("the dispatcher always has more work")
+		}
 		s.slow = s.slow && !s.later // an entry that was being loaded is available on the next read
 		s.later = false
 		var err error

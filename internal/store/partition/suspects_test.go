@@ -95,6 +95,10 @@ func TestSuspectWaitsForAMemberThatIsNotHung(t *testing.T) {
 	busy := r.pump()[0]
 	r.now += 50
 	want(t, "while the healthy member is busy", payloads(r.pump()), nil)
+	r.d.budget = 1
+	if more, _ := r.d.Pump(r.now); more {
+		t.Fatal("the waiting suspect counts as remaining work")
+	}
 	r.d.Ack(busy.Token)
 	want(t, "afterwards", payloads(r.pump()), []string{"0>2#2"})
 }
