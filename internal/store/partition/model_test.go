@@ -176,7 +176,7 @@ func (s *simulation) lead() {
 	s.d = NewDispatcher(s.m, s, s.f)
 	// The referee follows one leader. TestFailuresSurviveANewLeader covers the next one.
 	for _, c := range s.d.groups {
-		c.inheritedFailures = nil
+		c.inheritedFailures, c.suspects = nil, nil
 	}
 	s.d.budget = rapid.SampledFrom([]int{1, 3, pumpBudget}).Draw(s.t, "budget")
 	s.f.sync()
