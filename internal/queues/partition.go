@@ -301,6 +301,9 @@ func (p *Partition) Lead(l replog.Leadership) {
 // filter. The caller must hold p.mu.
 func (p *Partition) join(i int) (ok bool) {
 	s := &p.mu.slots[i]
+	if s.leaving {
+		p.returnHeldMessages(i)
+	}
 	s.leaving = false // also without a leader, so that the consumer registers with the next one
 	d := p.mu.dispatcher
 	if s.consumer == nil || d == nil {

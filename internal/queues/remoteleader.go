@@ -213,6 +213,26 @@ func (p *Partition) remoteDetach(i int, keep bool) (stays bool) {
 	return false
 }
 
+// returnHeldMessages returns the messages that wait in the inbox for the detached consumer in slot
+// i. If the consumer attaches again before the next Pump, they would otherwise overtake the
+// messages that it has given back.
+func (p *Partition) returnHeldMessages(i int) {
+	f, s := &p.mu.remote, &p.mu.slots[i]
+	f.inbox = slices.DeleteFunc(f.inbox, func(a messageFromLeader) bool {
+		isHeld := a.kind == msgMessage && a.number == s.remote.number
+		if isHeld {
+			p.returnForLackOfRoom(&s.remote, &a)
+		}
+		return isHeld
+	})
+}
+
+// returnForLackOfRoom returns a message to the leader, which then sends a barrier.
+func (p *Partition) returnForLackOfRoom(flow *remoteFlowControl, a *messageFromLeader) {
+	flow.blocked, flow.blockedSince, flow.full = false, 0, true
+	p.sendSettlement(a.number, a.term, a.Token, noRoom, mqtt.Success)
+}
+
 // remoteSettle sends the settlement of a message to the remote leader.
 func (p *Partition) remoteSettle(t partition.LeaseToken, how Settlement, code mqtt.ReasonCode) {
 	f := &p.mu.remote
@@ -282,10 +302,7 @@ func (p *Partition) processInboxMessage(at int, a *messageFromLeader, now int64,
 		p.wakeAt(turn.holdDeadline(s.consumer))
 		return true
 	case turn.blocked || turn.full || s.leaving:
-		turn.blocked = false
-		turn.blockedSince = 0
-		turn.full = true
-		p.sendSettlement(a.number, a.term, a.Token, noRoom, mqtt.Success)
+		p.returnForLackOfRoom(turn, a)
 	case a.isMissing: // later messages return too, and the consumer joins again after the barrier
 		turn.full, turn.hasRoom = true, true
 		p.sendSettlement(a.number, a.term, a.Token, noPayload, mqtt.Success)

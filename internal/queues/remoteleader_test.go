@@ -114,6 +114,31 @@ func TestRemoteBackPressurePreservesOrder(t *testing.T) {
 	other.want("delivery", "a#1", "b#1", "c#1")
 }
 
+// A consumer that detaches may give back earlier messages. A message that its node holds must then
+// return to the leader too, however soon the consumer is back.
+func TestHeldMessageReturnsWhenItsConsumerDetaches(t *testing.T) {
+	leader, other, q, _, answers := nodes(t)
+	offers := 0
+	other.mu.verdict = func(*queues.Consumer, *partition.Delivery) partition.OfferResult {
+		if offers++; offers == 2 {
+			return partition.NoRoom
+		}
+		return partition.Leased
+	}
+	c := queues.NewConsumer(q[1], "g", "", nil)
+	c.SetWindow(10, true)
+	c.Attach()
+	leader.store(q[0], "", "a")
+	leader.store(q[0], "", "b")
+	other.until("the second message is held", func() bool { return offers == 2 })
+	c.Detach(true)
+	c.Attach()
+	other.want("delivery", "a#1", "b#1")
+	if n := answers.Load(); n != 1 {
+		t.Errorf("%d messages returned to the leader, want 1", n)
+	}
+}
+
 // halfway sets up a remote consumer that holds one message and has returned the next one to the
 // leader for lack of room.
 func halfway(t *testing.T) (leader, other *rig, q [2]*queues.Queue, back *wire, answers *atomic.Int32, c *queues.Consumer) {
