@@ -20,7 +20,7 @@ jobs:
     container:
       image: golang:1.27-bookworm
       options: --privileged --init
-    timeout-minutes: 180
+    timeout-minutes: 300
     env:
       CI: "true"
     steps:
