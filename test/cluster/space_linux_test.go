@@ -443,7 +443,7 @@ func (no *nodes) measureDirectories() (largest int64) {
 func TestBackupNamesTheFullDisk(t *testing.T) {
 	tier.SkipInGate(t, "fills file systems")
 	need.Root(t, "mount a file system")
-	f := startFilling(t, 3, "queue", "purge")
+	f := startFilling(t, 3, "session", "purge") // a queue would stop at its share of the disk
 	f.fill()
 	time.Sleep(5 * time.Second) // until the logs count as unavailable
 	for _, address := range f.admin[:3] {
