@@ -129,37 +129,58 @@ func (h *handshake) prepareAttach(client *Client, resumed bool) (waits bool) {
 	return h.refusal == nil && h.lookUp(ops, stepReview)
 }
 
+// connectObstacle is what keeps a CONNECT from attaching to a client with a durable session.
+type connectObstacle uint8
+
+const (
+	noObstacle connectObstacle = iota
+	// unroutedWill is the previous connection's will, which must be published before the new
+	// connection's messages.
+	unroutedWill
+	// uncommittedChanges are the previous connection's changes or the session's deletion. The
+	// client may repeat the requests that made those changes.
+	uncommittedChanges
+	// storedSession is a session that is not resumed. It must be deleted from disk before the
+	// client receives the CONNACK.
+	storedSession
+)
+
+// obstacleToConnect returns what a CONNECT must wait for. The result of isCommitted can become true
+// at any moment, even though the caller must hold the client's mutex.
+func (d *durableSession) obstacleToConnect(resumed bool, isCommitted func() bool) connectObstacle {
+	committed := isCommitted() // a second call could let the CONNECT pass an unrouted will
+	switch {
+	case committed && d.unroutedWills.Load() > 0:
+		return unroutedWill
+	case !resumed && !d.ending:
+		return storedSession
+	case !committed:
+		return uncommittedChanges
+	}
+	return noObstacle
+}
+
 // deferConnect reports whether the connection must wait before it attaches to a client with a
 // durable session. If so, it suspends the CONNECT and schedules a retry. The caller must hold
 // the client's mutex.
-//
-// If the session is resumed, the connection waits until the previous connection's changes are
-// committed, because the client may repeat the requests that made those changes. Otherwise it waits
-// until the stored session is deleted from disk, which must happen before the client receives the
-// CONNACK.
 func (h *handshake) deferConnect(w *Worker, client *Client, resumed bool) bool {
 	c := h.c
 	d := client.durable
-	isCommitted := d.isCommitted() // read once, because a commit can complete at any moment
-	switch {
-	case d.unroutedWills.Load() > 0 && isCommitted:
-		// The previous connection's will must be published before the new connection's messages.
+	switch d.obstacleToConnect(resumed, d.isCommitted) {
+	case noObstacle:
+		return false
+	case unroutedWill:
 		// Retry the CONNECT through a task on the event loop that routes the will, so that the
 		// retry runs after the will is routed.
 		h.wait(stepAttach)
 		w.b.loops[d.lane].Post(&sessionTakeover{c: client, to: c, keepOld: true})
 		return true
-	case resumed:
-		if isCommitted {
-			return false
-		}
-	case !d.ending:
+	case storedSession:
 		numbers := client.pendingMessageNumbers()
 		d.ending = true
 		d.gen = d.shard.DeleteSession(sessionstore.CommitWaiters{First: d}, d.sid, numbers)
 		d.deleted = true
-	case isCommitted:
-		return false
+	case uncommittedChanges:
 	}
 	h.wait(stepAttach)
 	d.runAfterCommit(afterCommitAction{kind: actConnect})

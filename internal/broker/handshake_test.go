@@ -137,6 +137,25 @@ func TestChangesWhileAConnectWaits(t *testing.T) {
 	}
 }
 
+// The log commits a will on its own goroutine, so the commit can complete before or after any of
+// the CONNECT's checks. The CONNECT must wait in each case, or its messages overtake the will.
+func TestConnectWaitsForAWillThatCommitsMeanwhile(t *testing.T) {
+	sessions := map[string]struct{ resumed, ending bool }{
+		"resumed": {resumed: true}, "replaced": {}, "ending": {ending: true},
+	}
+	for name, s := range sessions {
+		for checksBeforeCommit := range 4 {
+			d := &durableSession{ending: s.ending}
+			d.unroutedWills.Add(1)
+			checks := 0
+			isCommitted := func() bool { checks++; return checks > checksBeforeCommit }
+			if d.obstacleToConnect(s.resumed, isCommitted) == noObstacle {
+				t.Errorf("%s session: the CONNECT passes a will that commits after %d checks", name, checksBeforeCommit)
+			}
+		}
+	}
+}
+
 func newWaitRig(t *testing.T) *waitRig {
 	r := &waitRig{reached: make(chan struct{}, 1), released: make(chan struct{})}
 	r.packet = mqtt.Connect{Version: mqtt.V5, ClientID: []byte("camera")}
