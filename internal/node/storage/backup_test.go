@@ -63,6 +63,8 @@ func TestBackupImageIsConsistent(t *testing.T) {
 	rounds := tier.Choose(1, 3)
 	var running sync.WaitGroup
 	var stop atomic.Bool
+	stopWriters := func() { stop.Store(true); running.Wait() }
+	defer stopWriters()
 	running.Go(func() { // exits when stop is set
 		for i := 0; !stop.Load(); i++ {
 			shard := s.Sessions.Set.Shard(i % sessionstore.Shards)
@@ -80,6 +82,15 @@ func TestBackupImageIsConsistent(t *testing.T) {
 			}
 		}
 	})
+	for began := time.Now(); ; time.Sleep(time.Millisecond) {
+		isEmpty, err := s.Sessions.Tables.IsEmpty()
+		if err != nil || time.Since(began) > time.Minute {
+			t.Fatalf("no session reached the tables: %v", err)
+		}
+		if !isEmpty {
+			break
+		}
+	}
 	for range rounds {
 		time.Sleep(50 * time.Millisecond)
 		i, err := s.captureImage()
@@ -104,8 +115,7 @@ func TestBackupImageIsConsistent(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	stop.Store(true)
-	running.Wait()
+	stopWriters()
 	for s.Sessions.Set.FlushDirty(); !s.Sessions.Set.Idle(); {
 		time.Sleep(time.Millisecond)
 	}
