@@ -24,6 +24,9 @@ import (
 const (
 	// minReclaimBytes exempts small connections: none is closed to free less than this.
 	minReclaimBytes = 64 << 10
+	// maxOrdinaryInput is the largest input buffer that backpressure can leave with a well-behaved
+	// publisher: one read, in a buffer that has doubled.
+	maxOrdinaryInput = 2 * netpoll.MaxRead
 	// subscriptionBytes is the estimated memory use of a subscription, excluding its filter.
 	subscriptionBytes = 200
 	// maxLoggedReclaims is the number of clients that each reclaim pass names in the log.
@@ -59,7 +62,7 @@ func (b *Broker) watchMemory(stop <-chan struct{}) {
 		excess, isFull := inUse-limit/4*3, inUse > limit/8*7
 		b.setMemoryPressure(excess)
 		if excess > 0 && (time.Now().After(next) || isFull && !b.isMemoryFull.Load()) {
-			if b.reclaim(excess + limit/16) {
+			if b.reclaim(excess+limit/16, isFull) {
 				runtime.GC() // a finished collection triggers the next heap check
 				continue
 			}
@@ -135,13 +138,23 @@ type connectionMemory struct {
 	tracker    *connectionTracker // a socket whose session is not on this node
 	parts      [5]int             // per category, in the order of memoryUseNames
 	total      int
+	input      int // size of the input buffer, which is part of total
+}
+
+// isWorthClosing reports whether the connection uses enough memory to be closed for it. An ordinary
+// input buffer counts only if memory is full, because publishers that wait stay connected.
+func (m *connectionMemory) isWorthClosing(isFull bool) bool {
+	if !isFull && m.input <= maxOrdinaryInput {
+		return m.total-m.input >= minReclaimBytes
+	}
+	return m.total >= minReclaimBytes
 }
 
 var memoryUseNames = [...]string{"outbound buffer", "partial inbound packet or topic aliases", "unacknowledged messages", "queued messages", "subscriptions"}
 
 // reclaim tries to free excess bytes, and keeps the tenant that uses the most from growing. It
 // reports whether it has freed enough for another measurement to be worthwhile.
-func (b *Broker) reclaim(excess int64) bool {
+func (b *Broker) reclaim(excess int64, isFull bool) bool {
 	var pagedOut int64
 	var large []connectionMemory
 	tenants := map[tenant.ID]int64{}
@@ -151,7 +164,7 @@ func (b *Broker) reclaim(excess int64) bool {
 		pagedOut += int64(c.sess.PageOut())
 		use, kept := c.measureMemory()
 		tenants[c.tenant()] += int64(sessionBytes + use.total + kept)
-		if use.total >= minReclaimBytes {
+		if use.isWorthClosing(isFull) {
 			large = append(large, use)
 		}
 	})
@@ -159,7 +172,7 @@ func (b *Broker) reclaim(excess int64) bool {
 		use := k.measureMemory()
 		t, _ := tenant.Split(k.clientID)
 		tenants[t] += int64(use.total)
-		if use.total >= minReclaimBytes {
+		if use.isWorthClosing(isFull) {
 			large = append(large, use)
 		}
 	})
@@ -217,7 +230,8 @@ func (c *Client) measureMemory() (use connectionMemory, kept int) {
 	filters := c.sess.FilterBytes() + c.sess.Subscriptions()*subscriptionBytes
 	connection := c.activeConn
 	if connection != nil {
-		use.parts = [5]int{connection.conn.Buffered() + c.rewindBytes(), connection.conn.InputBufferSize() + c.sess.AliasBytes()}
+		use.input = connection.conn.InputBufferSize()
+		use.parts = [5]int{connection.conn.Buffered() + c.rewindBytes(), use.input + c.sess.AliasBytes()}
 	}
 	if connection != nil && c.sess.ExpiryInterval() == 0 {
 		use.parts[2], use.parts[3], use.parts[4] = inflight, waiting, filters
@@ -237,11 +251,12 @@ func (c *Client) measureMemory() (use connectionMemory, kept int) {
 // socket is attached to a session on this node, because Client.measureMemory counts it then. It is
 // safe for concurrent use.
 func (k *connectionTracker) measureMemory() connectionMemory {
-	output, input := k.socket.Buffered(), k.socket.InputBufferSize()+int(k.heldBytes.Load())
-	if output+input == 0 || k.isAttachedHere() {
+	output, input, held := k.socket.Buffered(), k.socket.InputBufferSize(), int(k.heldBytes.Load())
+	total := output + input + held
+	if total == 0 || k.isAttachedHere() {
 		return connectionMemory{}
 	}
-	return connectionMemory{clientID: k.clientID, tracker: k, parts: [5]int{output, input}, total: output + input}
+	return connectionMemory{clientID: k.clientID, tracker: k, parts: [5]int{output, input + held}, total: total, input: input}
 }
 
 func (k *connectionTracker) isAttachedHere() bool {

@@ -107,6 +107,38 @@ func TestMemoryIsReclaimedFromLargestClients(t *testing.T) {
 	}
 }
 
+// Backpressure leaves the rest of a read in a publisher's input buffer. Such a buffer is no reason
+// to close the connection, until memory is full.
+func TestOrdinaryInputIsReclaimedOnlyWhenMemoryIsFull(t *testing.T) {
+	const limit = 1 << 30
+	var inUse atomic.Int64
+	r := newRig(t, func(o *Options) { o.MemoryLimit, o.MemoryInUse = limit, inUse.Load })
+	holdInput := func(p *peer, id string, size int) (rest []byte) {
+		packet := (&mqtt.Publish{Topic: []byte("x"), QoS: 1, PacketID: 1, Payload: make([]byte, size)}).Append(nil, mqtt.V5)
+		p.write(packet[:size])
+		for r.link(id).conn.InputBufferSize() < size {
+			runtime.Gosched()
+		}
+		return packet[size:]
+	}
+	awaitReclaims := func(use, count int64) {
+		for inUse.Store(use); int64(r.Count(ReclaimedInput)) < count; {
+			runtime.GC()
+		}
+	}
+	ordinary, greedy := r.dial(t, mqtt.V5, "ordinary", nil), r.dial(t, mqtt.V5, "greedy", nil)
+	rest := holdInput(ordinary, "ordinary", 30<<10)
+	holdInput(greedy, "greedy", 512<<10)
+	awaitReclaims(limit/5*4, 1)
+	greedy.closed()
+	ordinary.write(rest)
+	ordinary.read(mqtt.PUBACK, new(mqtt.NewPuback(0, 0)).Decode)
+
+	holdInput(ordinary, "ordinary", 30<<10)
+	awaitReclaims(limit, 2)
+	ordinary.closed()
+}
+
 // When memory is full, the node refuses new work for persistent sessions, but keeps the sessions
 // and their messages.
 func TestFullMemoryKeepsPersistentSessions(t *testing.T) {

@@ -227,7 +227,7 @@ func TestMemoryIsReclaimedFromAPublisher(t *testing.T) {
 			c.edge.o.MemoryLimit = 1 << 30
 			hoard(c)
 			c.edge.until("the connection is closed", func() bool {
-				c.edge.reclaim(1)
+				c.edge.reclaim(1, false)
 				return c.edge.Count(ReclaimedInput) == 1
 			})
 			if last, _ := c.closed(); last.Type != mqtt.DISCONNECT {

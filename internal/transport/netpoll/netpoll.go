@@ -103,6 +103,8 @@ const (
 	// the loop's read buffer before the next read. If there are more, they stay in the connection's
 	// own buffer, and the read appends to that buffer instead.
 	maxMoved = 4 << 10
+	// MaxRead is the most input that one read into the loop's buffer passes to a handler.
+	MaxRead = maxMoved + readSize
 	// chunkSize is the size of one chunk of the arena, the memory that a turn encodes its output
 	// into. A turn normally needs only one chunk, so consecutive sends to a connection are
 	// contiguous in memory.
