@@ -443,10 +443,16 @@ func (no *nodes) measureDirectories() (largest int64) {
 func TestBackupNamesTheFullDisk(t *testing.T) {
 	tier.SkipInGate(t, "fills file systems")
 	need.Root(t, "mount a file system")
-	f := startFilling(t, 3, "session", "purge") // a queue would stop at its share of the disk
-	f.fill()
+	no := startWith(t, 3, func(n *process.Node) { useSmallDisk(t, n, "128m") })
+	// Messages would not fill every disk, because the cluster rejects them once two are full.
+	for _, n := range no.list[:3] {
+		name := fmt.Sprintf("/proc/%d/root%s/filler", n.PID(), n.Dir)
+		if err := os.WriteFile(name, make([]byte, 128<<20), 0o600); !errors.Is(err, syscall.ENOSPC) {
+			t.Fatalf("the disk is not full: %v", err)
+		}
+	}
 	time.Sleep(5 * time.Second) // until the logs count as unavailable
-	for _, address := range f.admin[:3] {
+	for _, address := range no.admin[:3] {
 		if _, text, err := request(within(t), http.MethodPost, "http://"+address+"/api/v1/backup", ""); !strings.Contains(string(text), "free up space") {
 			t.Errorf("the response is %.200q, with the error %v", text, err)
 		}
