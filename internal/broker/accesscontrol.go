@@ -321,7 +321,10 @@ func needsIdentity(p *ClientIdentity) bool {
 // have logged in as a built-in user, and that match.
 func (ac *AccessControl) CountPasswordLogins(matches func(*ClientIdentity) bool) (count int) {
 	ac.b.clients.each(func(c *Client) {
-		if who := c.identity(); who != nil && who.HasBuiltInUser() && matches(who) && c.connection() != nil {
+		c.mu.Lock()
+		who, isConnected := c.identity(), c.activeConn != nil
+		c.mu.Unlock()
+		if isConnected && who != nil && who.HasBuiltInUser() && matches(who) {
 			count++
 		}
 	})

@@ -172,7 +172,8 @@ func (k keptIdentity) unpack() *ClientIdentity {
 	return k.full
 }
 
-// identity returns the identity of the client's last login; see keptIdentity.unpack.
+// identity returns the identity of the client's last login; see keptIdentity.unpack. The caller
+// must hold c.mu or run on the loop of the client's connection.
 func (c *Client) identity() *ClientIdentity { return c.readRare().unpack() }
 
 // subscription is the element type of the router. The router and the session point to the same
