@@ -26,3 +26,6 @@ func (p *Partition) Reads() bool {
 
 // RaftGroup returns the ID of the partition's Raft group.
 func (p *Partition) RaftGroup() uint64 { return p.group }
+
+// HasSettingsError reports whether Alter would return a partition's rejection of the settings.
+func (q *Queue) HasSettingsError() bool { return q.settingsError.Load() != nil }

@@ -408,16 +408,16 @@ func (qs *Set) openQueues(records []*catalog.QueueRecord, old map[string]*Queue,
 // error: the queue can still be inspected and altered, but it rejects publishes.
 func (qs *Set) applySettings(ctx context.Context, q *Queue) error {
 	err := qs.configure(ctx, q)
-	q.settingsError.Store(nil)
-	q.settingsPending.Store(isTooFewInSync(err))
-	if isTooFewInSync(err) {
-		qs.settingsPending = true
+	isPending := isTooFewInSync(err)
+	q.settingsPending.Store(isPending)
+	qs.settingsPending = qs.settingsPending || isPending
+	if err == nil || isPending {
+		q.settingsError.Store(nil)
 		return nil
 	}
-	if err != nil {
-		err = fmt.Errorf("queue %s: %w", q.Name, err)
-		q.settingsError.Store(&err)
-	}
+	// Alter may read the previous error at any moment, so it is replaced and never cleared first.
+	err = fmt.Errorf("queue %s: %w", q.Name, err)
+	q.settingsError.Store(&err)
 	return err
 }
 

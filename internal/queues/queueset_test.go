@@ -256,6 +256,51 @@ func TestRejectedSettingsLoseNoMessages(t *testing.T) {
 	}
 }
 
+// observedError calls a function whenever it is formatted.
+type observedError func()
+
+func (observe observedError) Error() string {
+	observe()
+	return "rejected"
+}
+
+// Alter reads the rejection while a retry may be running. If the retry cleared it for a moment,
+// Alter would report success for settings that are not in effect.
+func TestRejectionOfSettingsStaysDuringARetry(t *testing.T) {
+	var rejected atomic.Pointer[queues.Queue]
+	var isRejecting atomic.Bool
+	var retries, gaps atomic.Int64
+	rejection := observedError(func() {
+		if q := rejected.Load(); q != nil {
+			if retries.Add(1); !q.HasSettingsError() {
+				gaps.Add(1)
+			}
+		}
+	})
+	logs := &stubborn{propose: func(l replicas.ReplicatedLog, data []byte, essential bool, to replog.Proposer) error {
+		if isConfigure(data) && isRejecting.Load() {
+			return rejection
+		}
+		return l.Propose(data, essential, to)
+	}}
+	r := newRigOf(t, replicas.Options{Logs: logs}, nil)
+	q := r.use("orders")
+	settings := *q.Settings()
+	settings.MaxDepth = 10
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
+	defer cancel()
+	isRejecting.Store(true)
+	for range 2 {
+		if r.Alter(ctx, "orders", nil, settings) == nil {
+			t.Error("Alter accepts settings that a partition rejects")
+		}
+		rejected.Store(q)
+	}
+	if retries.Load() == 0 || gaps.Load() > 0 {
+		t.Errorf("the rejection was missing in %d of %d retries", gaps.Load(), retries.Load())
+	}
+}
+
 // When a queue is deleted, its consumers are notified once per partition, and its logs are no
 // longer read.
 func TestDeletingQueueNotifiesConsumers(t *testing.T) {
